@@ -6,6 +6,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::api::command::MemberAttributes;
+use crate::api::standing::Yielded;
 use crate::mvcc::{INLINE_BYTES_MAX, Store};
 use crate::storage::checkpoint;
 use crate::storage::plan::Plan;
@@ -27,6 +28,8 @@ pub struct MemberConfig {
     /// The members of the cluster that this member joins, with their peer URLs. Until its own log lists the members, it
     /// accepts messages only from these, or from anyone if the map is empty.
     pub known_members: BTreeMap<u64, Vec<String>>,
+    /// What this member tells others about itself when they ask who is at its address.
+    pub survey: SurveyConfig,
     /// The interval of heartbeats.
     pub heartbeat: Duration,
     /// How long a follower waits for a heartbeat. At least five heartbeat intervals.
@@ -78,6 +81,7 @@ impl MemberConfig {
             attributes: None,
             initial_members: BTreeMap::new(),
             known_members: BTreeMap::new(),
+            survey: SurveyConfig::default(),
             heartbeat: Duration::from_millis(100),
             election_timeout: Duration::from_secs(1),
             pre_vote: true,
@@ -101,6 +105,17 @@ impl MemberConfig {
             incarnation: 0,
         }
     }
+}
+
+/// What a member knows about its place in a cluster apart from its log.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub struct SurveyConfig {
+    /// The id of the cluster to which its data directory belongs.
+    pub cluster_id: u64,
+    /// The peer URLs that it advertises.
+    pub peer_urls: Vec<String>,
+    /// The last [`Output::Yielded`](crate::member::Output::Yielded) on this data directory, unless it has been forced since.
+    pub yielded: Option<Yielded>,
 }
 
 /// Decides which values a member keeps in memory. Members of one cluster may differ in it.

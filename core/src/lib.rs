@@ -17,7 +17,7 @@
 //! | [`conversion`] | how the data directories of a stopped etcd cluster become a checkpoint |
 //! | [`backup`] | which backups a member writes and deletes, and which a restore reads |
 //! | [`watch`] | which watcher receives which event |
-//! | [`joiner`] | how a process without usable data bootstraps or joins a cluster |
+//! | [`survey`] | which cluster a process bootstraps, joins, leaves or yields to |
 //! | [`member`] | one cluster member: the protocols of its clients and peers |
 //! | [`flight_recorder`] | a member's inputs as bytes, and their replay |
 //!
@@ -35,7 +35,6 @@ pub mod config;
 pub mod conversion;
 pub mod etcd_snapshot;
 pub mod flight_recorder;
-pub mod joiner;
 pub mod member;
 pub mod mvcc;
 pub mod peers;
@@ -43,4 +42,5 @@ pub mod raft;
 pub mod sizes;
 pub mod state;
 pub mod storage;
+pub mod survey;
 pub mod watch;

@@ -37,6 +37,7 @@ mod bootstrap;
 mod check_quorum;
 mod checkpoints;
 mod context;
+mod copy_check;
 mod corruption_check;
 mod divergence;
 mod election_timer;
@@ -66,6 +67,7 @@ mod requests;
 mod snapshot_check;
 mod snapshot_install;
 mod stopping;
+mod survey;
 mod timers;
 mod value_repair;
 mod wal_stall;
@@ -84,6 +86,7 @@ use bootstrap::start_raft;
 use check_quorum::CheckQuorum;
 use checkpoints::Checkpoints;
 use context::Context;
+use copy_check::CopyCheck;
 use corruption_check::CorruptionCheck;
 use leader_transfer::LeaderTransfer;
 use learner_promotion::LearnerPromotion;
@@ -99,6 +102,7 @@ use reconciler::Reconciler;
 use request_numbers::RequestNumbers;
 use snapshot_check::SnapshotCheck;
 use snapshot_install::SnapshotInstall;
+use survey::Survey;
 use wal_stall::WalStall;
 
 /// A cluster member: raft, the replicated state and the pending client requests, without any IO.
@@ -114,7 +118,7 @@ use wal_stall::WalStall;
 /// A member is not `Send`: it stays on the thread that created it.
 pub struct Member {
     cx: Context,
-    /// This member was removed, or its history diverged. It takes no part any more.
+    /// This member was removed, has yielded, or its history diverged. It takes no part any more.
     is_stopped: bool,
     // Requests of clients.
     proposals: Proposals,
@@ -130,8 +134,10 @@ pub struct Member {
     check_quorum: CheckQuorum,
     election_timer: ElectionTimer,
     member_discovery: MemberDiscovery,
+    survey: Survey,
     peer_directories: PeerDirectories,
     corruption_check: CorruptionCheck,
+    copy_check: CopyCheck,
     snapshot_check: SnapshotCheck,
     // The state and the log.
     auto_compactor: AutoCompactor,
@@ -225,8 +231,10 @@ impl Member {
             check_quorum: CheckQuorum::default(),
             election_timer: ElectionTimer::new(&cx),
             member_discovery: MemberDiscovery::new(&cx, &removed),
+            survey: Survey::new(&cx),
             peer_directories,
             corruption_check: CorruptionCheck::default(),
+            copy_check: CopyCheck::default(),
             snapshot_check: SnapshotCheck::default(),
             auto_compactor: AutoCompactor::new(config.auto_compaction, cx.now),
             background_compaction: BackgroundCompaction::new(&cx),
@@ -238,7 +246,9 @@ impl Member {
             snapshot_install: SnapshotInstall::new(&cx),
             cx,
         };
-        member.bootstrap();
+        if !member.stay_withdrawn() {
+            member.bootstrap();
+        }
         member.step();
         member
     }
@@ -253,13 +263,16 @@ impl Member {
         let cx = &mut self.cx;
         cx.outbox.borrow_mut().now = now;
         match input {
-            Input::Requests(requests) => {
-                self.handle_requests(requests);
-                if self.is_stopped {
-                    return;
-                }
-            }
-            _ if self.is_stopped => return,
+            Input::Requests(requests) => self.handle_requests(requests),
+            _ if self.is_stopped && !self.survey.has_yielded() => {}
+            Input::Question(question) => self.handle_question(*question),
+            Input::Answer { round, url, answer } => self.handle_answer((round, url), answer),
+            Input::MemberList(list) => cx
+                .config
+                .attributes
+                .iter_mut()
+                .for_each(|it| it.member_list.clone_from(&list)),
+            _ if self.is_stopped => {}
             Input::Tick => {}
             Input::StepEnded => self.wal_stall.handle_step_ended(before, now),
             Input::Peer {
@@ -294,12 +307,6 @@ impl Member {
                 .attributes
                 .iter_mut()
                 .for_each(|it| it.backend_quota_bytes = bytes),
-            Input::MemberList(list) => cx
-                .config
-                .attributes
-                .iter_mut()
-                .for_each(|it| it.member_list.clone_from(&list)),
-            Input::Join(request) => self.handle_join(*request),
             Input::LogRoom(bytes) => self.log_compaction.set_room(bytes),
             Input::BrokenFile => self.checkpoints.handle_broken_file(),
             Input::LockCallEnded { call, end } => self.lock_keys.handle_end(cx, call, end),
@@ -353,6 +360,9 @@ impl Member {
 
     /// Does everything that is due at this time.
     fn step(&mut self) {
+        if self.is_stopped {
+            return self.poll_survey();
+        }
         for _ in 0..ROUNDS_MAX {
             self.run_raft();
             if !self.poll_protocols() {
@@ -435,6 +445,7 @@ impl Member {
                     .handle_proposal_result(proposal, result.err()),
                 Proposer::AutoCompaction => self.auto_compactor.handle_result(&self.cx, &result),
                 Proposer::Attributes => self.attributes.handle_result(&self.cx, result.is_ok()),
+                Proposer::CopyCheck => self.copy_check.handle_result(&self.cx, result.is_ok()),
                 Proposer::LockKeys(proposal) => self.handle_lock_result(*proposal, result),
                 Proposer::Client(_) | Proposer::Remote { .. } => {
                     unreachable!("clients are answered at once")
@@ -463,14 +474,11 @@ impl Member {
 
     /// The second half of a round: the protocols react to the new state. Returns whether there is work for another round.
     fn poll_protocols(&mut self) -> bool {
+        self.poll_survey();
         let mut has_work = self.poll_lease_requests();
         has_work |= self.poll_auto_compaction();
         while let Some(cleanup) = self.lock_keys.poll(&self.cx) {
             self.propose_for_lock(cleanup);
-        }
-        let is_corrupt = self.corruption_check.is_corrupt();
-        if let Some(attributes) = self.attributes.poll(&mut self.cx, is_corrupt) {
-            self.proposals.propose_attributes(&self.cx, attributes);
         }
         let timeout_error = self.check_quorum.timeout_error(&self.cx);
         has_work |= self.membership_changes.poll(&mut self.cx, &timeout_error);
@@ -497,6 +505,7 @@ impl Member {
             self.corruption_check.check_soon(&self.cx);
         }
         has_work |= self.corruption_check.poll(&self.cx, is_raft_leader);
+        self.poll_own_facts();
         self.report_corruption();
         self.check_leader_hash();
         let is_busy = is_raft_leader || self.is_stopped || self.wal_stall.has_unsynced_vote();
@@ -506,10 +515,24 @@ impl Member {
         );
         has_work |= self.member_discovery.poll(&self.cx);
         has_work |= self.member_discovery.poll_removed(&self.cx, is_raft_leader);
-        if !self.is_stopped && self.member_discovery.is_removed(&self.cx, is_raft_leader) {
-            self.stop(Output::Removed);
-        }
+        self.stop_if_removed(is_raft_leader);
         has_work || self.has_ready_requests()
+    }
+
+    /// Proposes this member's attributes, and the result of its copy check.
+    fn poll_own_facts(&mut self) {
+        let (cx, check) = (&mut self.cx, &self.corruption_check);
+        let attributes = self
+            .attributes
+            .poll(cx, check.is_corrupt(), self.survey.is_settled());
+        if let Some(request) = attributes.map(Request::Publish) {
+            self.proposals
+                .propose_to_leader(cx, Proposer::Attributes, request);
+        }
+        if let Some(request) = self.copy_check.poll(cx, check.comparisons()) {
+            self.proposals
+                .propose_to_leader(cx, Proposer::CopyCheck, request);
+        }
     }
 
     /// Whether requests can go on at once, or clients have yet to see that this member is corrupt.

@@ -1,4 +1,5 @@
-//! The sans-IO part of a connection between two members: queueing, framing, acknowledgements and retransmission.
+//! The sans-IO part of a connection between two members: who may send, queueing, framing, acknowledgements and retransmission.
 
 pub mod frame;
 pub mod send_queue;
+pub mod sender;

@@ -10,6 +10,7 @@ pub mod disk_op;
 pub mod flow_control;
 mod force_new_cluster;
 mod heartbeats;
+pub(crate) mod lineage;
 pub(crate) mod links;
 pub(crate) mod log_compaction;
 pub mod log_storage;
@@ -37,7 +38,8 @@ pub mod types;
 pub(crate) mod values;
 mod wire;
 
-pub use force_new_cluster::force_new_cluster;
+pub use force_new_cluster::{Force, force_new_cluster};
+pub use lineage::standing_of;
 pub use log_storage::RecoveredLog;
 pub use message::{MessageKind, PeerMessage};
 pub(crate) use offline::restored_metadata;

@@ -11,9 +11,10 @@ use metastore_proto::metastorepb::Quotas;
 use sha1::{Digest as _, Sha1};
 
 use crate::api::auth::AuthRequest;
-use crate::api::command::{Command, MemberAttributes, Request};
+use crate::api::command::{Command, MemberAttributes, NewHistory, Request};
 use crate::api::error::KvError;
 use crate::api::error::{ApplyError, AuthError, MembershipError};
+use crate::api::history::Fork;
 use crate::api::lease::LeaseTerms;
 use crate::api::response::CommandResponse;
 use crate::auth::{Access, AuthStore};
@@ -257,7 +258,11 @@ impl State {
                 })
             }
             Request::Publish(attributes) => Ok(self.publish(attributes)?),
-            Request::NewHistory(history) => Ok(self.begin_history(history.id)),
+            Request::NewHistory(history) => Ok(self.begin_history(history)),
+            Request::CopyChecked(copy) => {
+                self.cluster.unchecked.retain(|id| *id != copy.member_id);
+                Ok(CommandResponse::MemberAnnounced)
+            }
             Request::CutOver(it) => Ok(CommandResponse::CutOver {
                 is_recorded: self.cluster.cut_over(it.revision, self.kv.revision()),
             }),
@@ -359,8 +364,11 @@ impl State {
     }
 
     /// The survivor of a forced new cluster publishes its directory again, whichever it had before.
-    fn begin_history(&mut self, id: u64) -> CommandResponse {
-        self.cluster.history_id = id;
+    fn begin_history(&mut self, history: &NewHistory) -> CommandResponse {
+        self.cluster.history_id = history.id;
+        if let Some(fork) = &history.fork {
+            self.cluster.add_fork(Fork::clone(fork));
+        }
         for attributes in self.members.values_mut() {
             attributes.directory_id = 0;
         }
@@ -414,8 +422,14 @@ impl State {
         }
         if !ids.is_empty() {
             Arc::make_mut(&mut self.removed).extend(ids);
+            self.cluster.unchecked.retain(|id| !ids.contains(id));
             self.cluster.raise_version(&self.members);
         }
+    }
+
+    /// Records the members that an entry adds to an existing cluster.
+    pub(crate) fn add_members(&mut self, ids: impl Iterator<Item = u64>) {
+        self.cluster.add_unchecked(ids);
     }
 
     /// Takes a current member, one of `ids`, off the list of removed members. This only happens to the survivor of

@@ -94,6 +94,7 @@ fn admitted(command: &Command) -> bool {
         Request::Compact(_)
         | Request::Publish(_)
         | Request::NewHistory(_)
+        | Request::CopyChecked(_)
         | Request::CutOver(_)
         | Request::LeaseGrant(_)
         | Request::LeaseRevoke(_)

@@ -2,6 +2,7 @@
 
 pub(crate) mod compacted_views;
 pub(crate) mod compaction_hashes;
+pub(crate) mod conflicts;
 pub(crate) mod driver;
 pub(crate) mod group_commit;
 pub(crate) mod handle;

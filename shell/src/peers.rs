@@ -7,6 +7,8 @@
 //! `peers/connection.rs` maintains outgoing connections, and `peers/server.rs` serves incoming ones.
 //! If only one of two members can dial the other, `peers/tunnel.rs` carries the connections of both.
 //!
+//! A sender that claims to be a member must be the process at that member's address (`core/src/peers/sender.rs`).
+//!
 //! A member connects to the members in the newest membership of its raft log or, until it has one, to those it was
 //! given at startup. From other senders it accepts only short messages. It replies at the URLs that they provide, for
 //! example to tell a former member that it was removed.
@@ -26,20 +28,24 @@ mod inbound_limit;
 pub(crate) mod join;
 pub(crate) mod local_task;
 mod server;
+mod survey;
 mod tunnel;
 pub(crate) mod unary;
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{BuildHasher, RandomState};
 use std::io;
 use std::rc::Rc;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use futures_util::future::LocalBoxFuture;
+use metastore_core::api::history::Address;
 use metastore_core::api::response::MemberInfo;
 use metastore_core::member::DirectoryCheck;
+use metastore_core::peers::sender::KnownAddress;
 use metastore_core::raft::PeerMessage;
 use tokio::runtime::Builder;
 use tokio::sync::{Semaphore, mpsc};
@@ -64,8 +70,12 @@ pub(crate) struct LocalMember {
     pub(crate) member_id: u64,
     /// The id of its data directory.
     pub(crate) directory_id: u64,
+    /// See [`process_id`].
+    pub(crate) process_id: u64,
     /// The URLs at which peers reach this member.
     pub(crate) peer_urls: Vec<String>,
+    /// The members in its raft log at the start. Senders are checked against these until the member runs.
+    pub(crate) recovered_members: Vec<Address>,
     /// How long a leader may be silent before an election starts.
     pub(crate) election_timeout: Duration,
     pub(crate) dialer: Dialer,
@@ -73,6 +83,12 @@ pub(crate) struct LocalMember {
     pub(crate) requires_certificate: bool,
     /// Receives the peers' queries for the Admin service.
     pub(crate) admin: admin::AdminQueue,
+}
+
+/// A random number that tells this process apart from one that runs on a copy of its data. It is never 0.
+pub(crate) fn process_id() -> u64 {
+    static ID: LazyLock<u64> = LazyLock::new(|| RandomState::new().hash_one(()).max(1));
+    *ID
 }
 
 /// Creates the future that runs the member, which cannot leave its thread.
@@ -198,6 +214,7 @@ impl PeerThread {
 
 /// Sends what the member thread queues, until it closes the queue.
 async fn send_outbound(transport: &RefCell<PeerTransport>, outbound: &OutboundQueue) {
+    let mut survey = survey::Calls::default();
     while let Some(batch) = outbound.take().await {
         let mut transport = transport.borrow_mut();
         if let Some(directories) = batch.directories {
@@ -205,6 +222,9 @@ async fn send_outbound(transport: &RefCell<PeerTransport>, outbound: &OutboundQu
         }
         if let Some(members) = batch.members {
             transport.update_members(members);
+        }
+        if let Some(round) = batch.round {
+            survey.start(round, &transport.local.dialer, &transport.calls);
         }
         let messages = batch.messages.into_iter();
         let undelivered = messages.filter_map(|it| transport.send(it)).collect();
@@ -302,18 +322,46 @@ impl PeerTransport {
     fn check_handshake(&self, headers: &http::HeaderMap) -> Result<Handshake, HandshakeError> {
         let handshake = Handshake::read(headers)?;
         handshake.check(self.local.cluster_id, self.local.member_id)?;
-        self.check_directory(handshake.from, handshake.directory)?;
+        self.check_sender(&handshake)?;
         Ok(handshake)
     }
 
-    /// Checks the data directory that a sender has named.
-    fn check_directory(&self, member: u64, directory: u64) -> Result<(), HandshakeError> {
+    /// Checks the data directory and the address that a sender has named. What is known about both may change later.
+    fn check_sender(&self, handshake: &Handshake) -> Result<(), HandshakeError> {
+        let (member, directory) = (handshake.from, handshake.directory);
         let checked = self.directories.borrow().check(member, directory);
         checked.map_err(|error| HandshakeError::Directory {
             member,
             directory,
             error,
+        })?;
+        let Some(urls) = self.urls_of(member) else {
+            return Ok(());
+        };
+        let peer = self.peers.get(&member);
+        let (process, is_answering) = peer.map_or((None, false), PeerConnections::found_process);
+        let address = KnownAddress {
+            urls,
+            process,
+            is_answering,
+        };
+        let checked = address.check(handshake.process, &handshake.peer_urls);
+        checked.map_err(|error| {
+            // The member may have restarted elsewhere, and then its old connection must be found dead soon.
+            peer.inspect(|it| it.ping());
+            HandshakeError::Impostor { member, error }
         })
+    }
+
+    fn urls_of(&self, id: u64) -> Option<&[String]> {
+        let members = self.members.iter().map(|it| (it.id, &*it.peer_urls));
+        let recovered = self
+            .local
+            .recovered_members
+            .iter()
+            .filter(|_| self.members.is_empty());
+        let mut all = members.chain(recovered.map(|it| (it.id, &*it.peer_urls)));
+        all.find(|it| it.0 == id).map(|it| it.1)
     }
 
     fn is_member(&self, id: u64) -> bool {

@@ -52,9 +52,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use metastore_core::api::response::MemberInfo;
-use metastore_core::joiner::Owner;
 use metastore_core::state::checkpoint::BadMetadata;
 use metastore_core::state::published::Published;
+pub use metastore_core::survey::joiner::Owner;
 use metastore_disk::data_dir::MemberIdentity;
 use metastore_disk::data_dir::{DataDir, DataDirError};
 use metastore_disk::files::RealFiles;
@@ -80,13 +80,14 @@ use crate::flight_recorder::FlightRecorder;
 use crate::flight_recorder::ring::Recording;
 use crate::member::compacted_views::CompactedViews;
 use crate::member::compaction_hashes::CompactionHashes;
+use crate::member::conflicts::Conflicts;
 use crate::member::driver::Readiness;
 use crate::member::handle::{MemberCall, MemberHandle};
 use crate::member::membership_log::MembershipLog;
 use crate::member::queue::{self, CallQueue};
 use crate::memory::MemoryBudget;
 use crate::peers::admin::AdminQueue;
-use crate::peers::{Dialer, LocalMember, PeerConnectivity, PeerThread};
+use crate::peers::{Dialer, PeerConnectivity, PeerThread};
 use crate::sync::Instant;
 use crate::sync::mpsc::Sender;
 use crate::sync::mpsc::{Receiver, RecvTimeoutError, channel, sync_channel};
@@ -127,8 +128,8 @@ pub enum StartError {
     #[error(transparent)]
     FileLimit(#[from] TooFewFiles),
     /// See [`Stopped::Rejoins`].
-    #[error("member {0:x} has to rejoin its cluster")]
-    Rejoins(u64),
+    #[error("member {:x} has to rejoin its cluster", .0.member_id)]
+    Rejoins(Owner),
     /// The system refused a thread or a runtime.
     #[error("cannot start a thread: {0}; raise the limit on processes or memory")]
     Thread(#[from] io::Error),
@@ -155,9 +156,9 @@ pub enum Stopped {
     DiskFailed(String),
     /// The member was removed from its cluster.
     Removed,
-    /// The member with this id is in the state `auto`, and was removed or has confirmed damage. Start a new process, and
-    /// pass the id to [`Server::start`].
-    Rejoins(u64),
+    /// This member is in the state `auto`, and was removed, has confirmed damage, or has yielded without writes of its own.
+    /// Start a new process, and pass this to [`Server::start`].
+    Rejoins(Owner),
     /// The member's data do not fit its cluster: it has lost data, its leader lacks data, or the data are from a newer
     /// release. The text says what to do.
     Diverged(String),
@@ -219,14 +220,14 @@ impl Server {
     }
 
     /// Starts a member and returns when it serves. Each port 0 in `config` is replaced with the port that was chosen.
-    /// `retired` is the id with which an earlier process has stopped to rejoin. `convert` runs before the data directory
+    /// `retired` is the member whose process has stopped to rejoin. `convert` runs before the data directory
     /// is opened, and must leave it free of etcd's data.
     ///
     /// # Errors
     /// The listeners are opened first, so a port in use leaves the data untouched.
     pub fn start(
         config: &mut Config,
-        retired: Option<u64>,
+        retired: Option<Owner>,
         convert: fn(&Config) -> anyhow::Result<()>,
     ) -> Result<Self, StartError> {
         metrics::start(config);
@@ -238,10 +239,9 @@ impl Server {
         let (origin, mut data) = (Instant::now(), DataDir::open(&config.data_dir)?);
         let (shared, bootstrap, opened) = prepare(config, &mut data, retired, limits)?;
         let (memory, client_tls) = (shared.memory, shared.client_tls.clone());
-        let identity = &bootstrap.identity;
+        let (identity, (calls, receiver)) = (&bootstrap.identity, queue::new());
         let backups = open_backups(config, identity, &data)?;
-        let (calls, receiver) = queue::new();
-        let local = shared.local_member(config, identity);
+        let local = options::local_member(config, &bootstrap, &shared);
         let sockets = listeners.take_peers(config)?;
         let known = Arc::clone(&bootstrap.known_members);
         let peers = PeerThread::start(local, sockets, limits.peers, calls.clone(), known)?;
@@ -265,13 +265,15 @@ impl Server {
             outbound: peers.outbound(),
             tokens: Arc::clone(&shared.auth.tokens),
             membership_log: shared.membership_log.clone(),
+            conflicts: shared.conflicts.clone(),
+            data_dir: config.data_dir.clone(),
             ready,
         };
-        member.start_on(&peers, stop.clone());
+        member.start_on(&peers, stop);
         let published = readiness.recv().map_err(|_| first_failure(&stopped))??;
         let handle = MemberHandle::new(calls.clone(), published);
         let _disk_monitor = disk_monitor::spawn(handle.clone(), data.snap_dir(), config, memory)?;
-        wait_until_voting(config, identity, &handle, &shared, (stop, &stopped))?;
+        wait_until_voting(config, identity, &handle, &shared, &stopped)?;
         let unready = wait_until_ready(config, &handle, readiness, &stopped)?;
         let dispatcher = shared.into_dispatcher(config, &bootstrap, handle, peers.connectivity());
         let distance = peers.connectivity().distance;
@@ -344,6 +346,7 @@ struct Shared {
     memory: MemoryBudget,
     client_tls: Option<Tls>,
     membership_log: MembershipLog,
+    conflicts: Conflicts,
     auth: Authenticator,
     dialer: Dialer,
     queries: AdminQueue,
@@ -357,7 +360,7 @@ struct Shared {
 fn prepare(
     config: &mut Config,
     dir: &mut DataDir,
-    retired: Option<u64>,
+    retired: Option<Owner>,
     limits: ConnectionLimits,
 ) -> Result<(Shared, Bootstrap, OpenedData<RealFiles>), StartError> {
     traces::start(config);
@@ -376,6 +379,7 @@ fn prepare(
         memory,
         client_tls,
         membership_log: MembershipLog::default(),
+        conflicts: Conflicts::new(config.name.clone(), config.is_managed()),
         auth,
         dialer,
         queries: AdminQueue::default(),
@@ -388,10 +392,6 @@ fn prepare(
 }
 
 impl Shared {
-    fn local_member(&self, config: &Config, identity: &MemberIdentity) -> LocalMember {
-        options::local_member(config, identity, self.dialer.clone(), self.queries.clone())
-    }
-
     fn spawn_checkpoints(
         &self,
         store: StoreFiles<RealFiles>,
@@ -421,7 +421,7 @@ impl Shared {
                 self.dialer,
                 connectivity.clone(),
                 self.queries,
-                self.membership_log,
+                (self.membership_log, self.conflicts),
             )),
             context: Arc::new(context),
             connectivity,
@@ -439,35 +439,21 @@ fn wait_until_voting(
     identity: &MemberIdentity,
     member: &MemberHandle,
     shared: &Shared,
-    (stop, stopped): (Sender<Stopped>, &Receiver<Stopped>),
+    stopped: &Receiver<Stopped>,
 ) -> Result<(), StartError> {
     if !config.is_managed() {
         return Ok(());
     }
-    let MemberIdentity {
-        cluster_id,
-        member_id,
-        ..
-    } = *identity;
-    let own = Owner {
-        cluster_id,
-        member_id,
-    };
-    membership_monitor::spawn(
-        config.clone(),
-        own,
-        member.clone(),
-        shared.dialer.clone(),
-        shared.membership_log.clone(),
-        stop,
-    )?;
+    let (member_id, log) = (identity.member_id, shared.membership_log.clone());
+    membership_monitor::spawn(config.clone(), member_id, member.clone(), log)?;
     let lists = |members: &[MemberInfo]| {
         members
             .iter()
             .any(|it| it.id == member_id && !it.is_learner)
     };
     let votes = |it: &Published| {
-        lists(&it.members) && (it.leader.is_none() || lists(&it.committed_members))
+        it.has_yielded
+            || lists(&it.members) && (it.leader.is_none() || lists(&it.committed_members))
     };
     let mut next_report = Instant::now() + READY_TIMEOUT;
     while !votes(&member.published()) {
@@ -520,7 +506,7 @@ fn first_failure(stopped: &Receiver<Stopped>) -> StartError {
 impl From<Stopped> for StartError {
     fn from(stopped: Stopped) -> Self {
         Self::Data(match stopped {
-            Stopped::Rejoins(id) => return Self::Rejoins(id),
+            Stopped::Rejoins(it) => return Self::Rejoins(it),
             Stopped::DiskFailed(reason) | Stopped::Diverged(reason) => reason,
             Stopped::Removed => threads::REMOVED.into(),
             Stopped::Panicked => "the member thread panicked before it was ready".into(),

@@ -160,6 +160,7 @@ fn is_last(output: &Output) -> bool {
         output,
         Output::ValueLost { .. }
             | Output::Removed
+            | Output::Retired { .. }
             | Output::Diverged { .. }
             | Output::Disputed { .. }
             | Output::LostDirectory { .. }

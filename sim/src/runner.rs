@@ -1,6 +1,7 @@
 //! Runs worlds: a single seed from its first event to its result, or many seeds in child processes. It also counts the
 //! situations that the runs reach.
 
+mod careless;
 pub(crate) mod child;
 pub(crate) mod constants;
 mod corruption;

@@ -26,7 +26,9 @@ pub struct Member {
     pub advertised_peer_url: Option<String>,
     /// `--initial-cluster`. With `None`, the member bootstraps a cluster of its own.
     pub initial_cluster: Option<String>,
-    /// `--initial-cluster-state`: `new` or `existing`.
+    /// `--initial-cluster-file`, which takes the place of `--initial-cluster`.
+    pub initial_cluster_file: Option<PathBuf>,
+    /// `--initial-cluster-state`: `new`, `existing` or `auto`.
     pub initial_cluster_state: &'static str,
     /// Additional flags. They come last, so they override the ones above.
     pub flags: Vec<String>,
@@ -65,6 +67,7 @@ impl Member {
             peer,
             advertised_peer_url: None,
             initial_cluster: None,
+            initial_cluster_file: None,
             initial_cluster_state: "new",
             flags: Vec::new(),
         }
@@ -97,7 +100,10 @@ impl Member {
                 self.scheme, self.peer
             ))
             .arg(format!("--initial-advertise-peer-urls={}", self.peer_url()))
-            .arg(format!("--initial-cluster={members}"))
+            .arg(match &self.initial_cluster_file {
+                Some(path) => format!("--initial-cluster-file={}", path.display()),
+                None => format!("--initial-cluster={members}"),
+            })
             .arg(format!("--initial-cluster-state={state}"))
             .args(&self.flags);
         command

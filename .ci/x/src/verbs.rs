@@ -43,6 +43,7 @@ pub(crate) fn verify(arguments: &[String]) -> Outcome {
 pub(crate) fn nightly(arguments: &[String]) -> Outcome {
     none(arguments)?;
     sim(&words("--seeds 10000"))?;
+    sim(&words("--seeds 3000 --set careless_mistakes=8"))?;
     sim(&words("scenario all"))?;
     sim(&words("coverage"))?;
     crate::mutants::mutants(&words("--seeds 300"))?;

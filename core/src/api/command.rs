@@ -18,6 +18,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
 use crate::api::alarm::AlarmChange;
 use crate::api::auth::{AuthChange, AuthRequest, Caller, Credential, Login};
+use crate::api::history::Fork;
 use crate::api::lease::{LeaseExpiry, RemainingTimes};
 
 /// A request to the replicated state.
@@ -71,6 +72,41 @@ pub enum Request {
     /// Records that a live migration to this cluster is complete.
     #[prost(message, tag = "17")]
     CutOver(CutOver),
+    /// Records that the state of an added member has been compared with that of others.
+    #[prost(message, tag = "18")]
+    CopyChecked(CopyChecked),
+}
+
+impl Request {
+    /// Whether a client would miss the effect of this request. The others are housekeeping, even if a client asks for them.
+    pub fn is_client_write(&self) -> bool {
+        match self {
+            Self::Put(_)
+            | Self::DeleteRange(_)
+            | Self::Txn(_)
+            | Self::LeaseGrant(_)
+            | Self::LeaseRevoke(_)
+            | Self::Auth(_)
+            | Self::Quotas(_)
+            | Self::CutOver(_) => true,
+            Self::Compact(_)
+            | Self::Publish(_)
+            | Self::LeaseExpire(_)
+            | Self::LeaseRemaining(_)
+            | Self::Login(_)
+            | Self::Alarm(_)
+            | Self::NewHistory(_)
+            | Self::CopyChecked(_) => false,
+        }
+    }
+}
+
+/// Takes a member off [`ClusterState::unchecked`](crate::state::cluster::ClusterState::unchecked).
+#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
+pub struct CopyChecked {
+    /// The member, which proposes this itself.
+    #[prost(fixed64, tag = "1")]
+    pub member_id: u64,
 }
 
 /// The end of a live migration. It takes effect only if the store is still at the revision that was verified.
@@ -82,11 +118,14 @@ pub struct CutOver {
 }
 
 /// Marks a fork in the log: other members may have continued the preceding log differently.
-#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
+#[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct NewHistory {
     /// The id of the new history: a nonzero random number.
     #[prost(fixed64, tag = "1")]
     pub id: u64,
+    /// What was left behind. Release 0.2.0 did not record it.
+    #[prost(message, optional, boxed, tag = "2")]
+    pub fork: Option<Box<Fork>>,
 }
 
 impl From<AuthChange> for Request {
@@ -275,6 +314,7 @@ impl Command {
             13 => Quotas::decode(rest).map(Request::Quotas),
             16 => NewHistory::decode(rest).map(Request::NewHistory),
             17 => CutOver::decode(rest).map(Request::CutOver),
+            18 => CopyChecked::decode(rest).map(Request::CopyChecked),
             _ => return Err(CommandError::Unknown),
         };
         let request = request.map_err(CommandError::Malformed)?;
@@ -391,6 +431,7 @@ impl fmt::Display for Command {
             Request::Quotas(_) => "quotas",
             Request::NewHistory(_) => "new_history",
             Request::CutOver(_) => "cut_over",
+            Request::CopyChecked(_) => "copy_checked",
         })
     }
 }

@@ -1,4 +1,4 @@
-//! The messages with which a process in `--initial-cluster-state auto` finds its cluster and asks to join it.
+//! The messages with which a process asks who is at a peer URL and, in `--initial-cluster-state auto`, asks to join.
 //!
 //! They travel in the encoding of `storage::codec`, so fields and variants must keep their order.
 
@@ -39,7 +39,7 @@ impl<'a> MemberList<'a> {
     }
 }
 
-/// A question that its sender repeats until it is a member.
+/// A question that its sender repeats in rounds.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JoinRequest {
     /// The sender's name.
@@ -136,4 +136,15 @@ pub enum Obstacle {
     ListsDiffer,
     /// All listed members are empty, but there may be backups.
     Backups,
+    /// All listed members are empty, but an existing cluster lists one of them.
+    Expected,
+    /// The listed members are in several clusters, and none of those has won.
+    SeveralClusters,
+}
+
+impl Obstacle {
+    /// Whether release 0.2.0 can decode a request with this obstacle.
+    pub fn is_known_to_all_releases(self) -> bool {
+        self <= Self::Backups
+    }
 }

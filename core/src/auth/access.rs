@@ -180,6 +180,7 @@ impl<'a> Check<'a> {
             // No client can send these: members make them.
             Request::Publish(_)
             | Request::NewHistory(_)
+            | Request::CopyChecked(_)
             | Request::LeaseExpire(_)
             | Request::LeaseRemaining(_)
             | Request::Login(_) => Ok(()),

@@ -180,7 +180,8 @@ fn describe(input: &Input, f: &mut fmt::Formatter<'_>) -> fmt::Result {
             "a value of revision {} is damaged",
             record.mod_revision()
         ),
-        Input::Join(request) => write!(f, "{request:?}"),
+        Input::Question(question) => write!(f, "{:?}", question.request),
+        Input::Answer { url, answer, .. } => write!(f, "{url} answers {answer:?}"),
         Input::MemberList(list) => write!(f, "the list of members is {list}"),
         Input::BackendQuota(bytes) => write!(f, "the disk allows a quota of {bytes} bytes"),
         Input::LogRoom(bytes) => write!(f, "the disk has room for {bytes} bytes of entries"),

@@ -25,14 +25,20 @@ pub(super) struct AttributePublisher {
 }
 
 impl AttributePublisher {
-    /// Returns the attributes if they need to be proposed now. A corrupt member proposes nothing.
-    pub(super) fn poll(&mut self, cx: &mut Context, is_corrupt: bool) -> Option<MemberAttributes> {
+    /// Returns the attributes if they need to be proposed now. A corrupt member proposes nothing. The member does not
+    /// report that they are published until its survey `is_settled`.
+    pub(super) fn poll(
+        &mut self,
+        cx: &mut Context,
+        is_corrupt: bool,
+        is_settled: bool,
+    ) -> Option<MemberAttributes> {
         self.retry_at = self.retry_at.filter(|at| *at > cx.now);
         if self.is_proposed || self.retry_at.is_some() {
             return None;
         }
         let outdated = self.outdated(cx);
-        if outdated.is_none() && self.has_applied && !self.has_reported {
+        if outdated.is_none() && self.has_applied && !self.has_reported && is_settled {
             self.has_reported = true;
             cx.output(Output::AttributesPublished);
         }

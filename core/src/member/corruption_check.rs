@@ -4,6 +4,8 @@
 //! hashes for the same indexes, as soon as it has applied them. Every member checks itself against the hashes it
 //! receives: it is corrupt if a majority of the voters agree on a different hash.
 //!
+//! Only checked voters count. One that was added recently may have copied the fault of its source (`copy_check.rs`).
+//!
 //! There may be no majority, because the cluster has two voters or some are down. Then it is unknown who is right. A
 //! follower that disagrees with its leader in several checks declares itself corrupt, because one serving member is
 //! better than none. It keeps sending its hashes, and resumes serving if a majority turns out to agree with it.
@@ -173,13 +175,15 @@ impl CorruptionCheck {
     pub(super) fn poll(&mut self, cx: &Context, is_raft_leader: bool) -> bool {
         self.leaderless_since = (self.is_corrupt && cx.leader().is_none())
             .then(|| self.leaderless_since.unwrap_or(cx.now));
-        let interval = cx.config.comparison_interval;
-        let Some(interval) = interval.filter(|_| is_raft_leader && !self.is_corrupt) else {
+        let Some(interval) = interval(cx).filter(|_| is_raft_leader && !self.is_corrupt) else {
             self.next_check = None;
             return self.answer_check(cx);
         };
         let first = interval.min(cx.config.election_timeout * ELECTION_TIMEOUTS);
-        if *self.next_check.get_or_insert(cx.now + first) > cx.now {
+        let next_check = self.next_check.get_or_insert(cx.now + first);
+        // The interval may have become shorter.
+        *next_check = (cx.now + interval).min(*next_check);
+        if *next_check > cx.now {
             return false;
         }
         if let Some((index, Ordering::Less)) = self.standing(cx) {
@@ -273,7 +277,7 @@ impl CorruptionCheck {
             let mut theirs = theirs.into_iter().flatten();
             theirs.any(|it| it.index == own.index && it.digest != own.digest)
         });
-        let interval = cx.config.comparison_interval.unwrap_or_default();
+        let interval = interval(cx).unwrap_or_default();
         let before = self.dispute.filter(|it| it.leader == leader);
         let is_counted = before.is_some_and(|it| cx.now < it.last + interval / 2);
         if !is_contradicted || is_counted {
@@ -293,8 +297,9 @@ impl CorruptionCheck {
     /// Counts the answers to the check that is ending. Returns the newest index at which a voter has disagreed, and how the
     /// number of voters with this member's hash compares to the largest number with another one.
     fn standing(&self, cx: &Context) -> Option<(u64, Ordering)> {
-        let others = Vec::from_iter(self.received.values().map(Vec::as_slice));
-        let own_vote = cx.raft.voter_ids().filter(|id| *id == cx.id).count();
+        let checked = checked_voters(cx);
+        let others = self.hashes_of(&checked);
+        let own_vote = usize::from(checked.contains(&cx.id));
         let standings = self.sent.iter().filter_map(|hash| {
             let (same, different) = count(hash, &others);
             // A single voter outnumbers nobody, not even a learner.
@@ -307,7 +312,6 @@ impl CorruptionCheck {
         let voters: Vec<u64> = cx.raft.voter_ids().collect();
         self.received
             .retain(|id, _| *id != cx.id && voters.contains(id));
-        let others: Vec<&[StateDigest]> = self.received.values().map(Vec::as_slice).collect();
         let mut own = cx.state_machine.borrow().newest_digests(usize::MAX);
         add(&mut own, &self.sent);
         own.sort_unstable_by_key(|hash| hash.index);
@@ -322,7 +326,28 @@ impl CorruptionCheck {
                 self.comparisons.insert(*id, comparison);
             }
         }
-        result(&own, voters.contains(&cx.id), voters.len(), &others)
+        let checked = checked_voters(cx);
+        let others = self.hashes_of(&checked);
+        match result(&own, checked.contains(&cx.id), checked.len(), &others) {
+            // One copy cannot outvote a voter, which may have acknowledged writes.
+            CheckResult::Corrupt(index) if checked.len() == 1 && voters.contains(&cx.id) => {
+                CheckResult::Disputed(index)
+            }
+            // An unchecked leader decides nothing, but its followers must not serve other data beside it.
+            CheckResult::Unknown => {
+                let all = self.received.values().filter_map(|it| compare(&own, it));
+                let differing = all.filter(|it| !it.is_equal).map(|it| it.index);
+                differing
+                    .max()
+                    .map_or(CheckResult::Unknown, CheckResult::Disputed)
+            }
+            result => result,
+        }
+    }
+
+    fn hashes_of(&self, voters: &[u64]) -> Vec<&[StateDigest]> {
+        let hashes = voters.iter().filter_map(|id| self.received.get(id));
+        hashes.map(Vec::as_slice).collect()
     }
 
     /// A member that gave way to its leader is marked again once a majority confirms it.
@@ -343,6 +368,24 @@ impl CorruptionCheck {
             self.change = Some(CorruptionChange::Cleared);
         }
     }
+}
+
+/// The time between two checks. It is short while an added member waits for its vote.
+fn interval(cx: &Context) -> Option<Duration> {
+    let usual = cx.config.comparison_interval?;
+    Some(match cx.published.cluster.unchecked.is_empty() {
+        true => usual,
+        false => usual.min(cx.config.election_timeout * ELECTION_TIMEOUTS),
+    })
+}
+
+/// The voters whose hashes count.
+pub(super) fn checked_voters(cx: &Context) -> Vec<u64> {
+    let unchecked = &cx.published.cluster.unchecked;
+    cx.raft
+        .voter_ids()
+        .filter(|id| !unchecked.contains(id))
+        .collect()
 }
 
 /// Checks a member by its own hashes and those of the others. The newest index with a majority decides. If some member

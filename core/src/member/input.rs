@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::api::join::JoinRequest;
 use crate::api::lock::LockCallEnd;
 use crate::api::request::ClientRequest;
+use crate::api::standing::{Answer, Question};
 use crate::mvcc::Store;
 use crate::mvcc::{FileSet, Record};
 use crate::raft::disk_op::DiskReply;
@@ -85,8 +85,17 @@ pub enum Input {
     /// Bulk messages to this peer are delayed, but their bytes keep arriving. See
     /// [`SendQueue::is_progress_due`](crate::peers::send_queue::SendQueue::is_progress_due).
     PeerProgress(u64),
-    /// A process asks to join. [`Member::answer_join`](super::Member::answer_join) has the response.
-    Join(Box<JoinRequest>),
+    /// Another process asks who is here, or asks to join. [`Member::answer`](super::Member::answer) has the response.
+    Question(Box<Question>),
+    /// One call of an [`Output::Ask`](super::Output::Ask) has ended.
+    Answer {
+        /// The round of the question.
+        round: u64,
+        /// The peer URL that was dialled.
+        url: String,
+        /// The answer, or `None` if the call has failed.
+        answer: Option<Box<Answer>>,
+    },
     /// The [`MemberList`](crate::api::join::MemberList) that this member publishes from now on.
     MemberList(String),
 }

@@ -52,7 +52,9 @@ impl InputBatch {
             | Input::Handshake { .. }
             | Input::PeerUnreachable { .. }
             | Input::PeerProgress(_) => self.peer_messages.push(input),
-            Input::Join(_) | Input::MemberList(_) => self.cluster_changes.push(input),
+            Input::Question(_) | Input::Answer { .. } | Input::MemberList(_) => {
+                self.cluster_changes.push(input)
+            }
             Input::LockCallEnded { .. } => self.ended_calls.push(input),
             Input::Requests(requests) => {
                 for (token, request) in requests {

@@ -39,7 +39,10 @@ const ELECTION_TIMEOUTS: u32 = 4;
 pub(super) struct MemberDiscovery {
     /// Members that the own log may not list yet, with their peer URLs. The operator names the first ones, others the rest.
     discovered: BTreeMap<u64, Vec<String>>,
-    /// Whether `discovered` has grown since the last published view.
+    /// The peer URLs that a member further ahead has for listed members, if they differ, and the index that it has applied. A
+    /// leader that has moved is refused until its new URLs are known.
+    newer_urls: (u64, BTreeMap<u64, Vec<String>>),
+    /// Whether `discovered` or `newer_urls` has changed since the last published view.
     has_changed: bool,
     /// The members that say that this one was removed.
     removed_by: BTreeSet<u64>,
@@ -64,6 +67,7 @@ impl MemberDiscovery {
         let others = known.filter(|(id, _)| **id != cx.id);
         Self {
             discovered: others.map(|(id, urls)| (*id, urls.clone())).collect(),
+            newer_urls: Default::default(),
             has_changed: false,
             removed_by: BTreeSet::new(),
             notified: Arc::clone(removed),
@@ -125,6 +129,22 @@ impl MemberDiscovery {
         }
         if self.knows(cx, from) {
             self.handle_member_message(cx);
+        }
+    }
+
+    /// Learns the members' peer URLs from a member of the same history that has applied the log up to `applied`.
+    pub(super) fn handle_urls(
+        &mut self,
+        cx: &Context,
+        applied: u64,
+        mut urls: BTreeMap<u64, Vec<String>>,
+    ) {
+        if applied > cx.applied().max(self.newer_urls.0) {
+            let newest = cx.newest_membership();
+            let listed = |id: &u64| newest.membership().get_node(id);
+            urls.retain(|id, urls| listed(id).is_some_and(|it| it.urls != *urls));
+            self.has_changed |= urls != self.newer_urls.1;
+            self.newer_urls = (applied, urls);
         }
     }
 
@@ -221,8 +241,16 @@ impl MemberDiscovery {
         self.discovered.iter()
     }
 
-    /// Whether members have been discovered since the last call.
-    pub(super) fn take_changed(&mut self) -> bool {
+    /// The peer URLs of a listed member, if the local log has older ones.
+    pub(super) fn newer_urls(&self, id: u64) -> Option<&Vec<String>> {
+        self.newer_urls.1.get(&id)
+    }
+
+    /// Whether members or URLs have been discovered since the last call. The log is applied up to `applied`.
+    pub(super) fn take_changed(&mut self, applied: u64) -> bool {
+        if applied >= self.newer_urls.0 {
+            self.newer_urls.1.clear();
+        }
         std::mem::take(&mut self.has_changed)
     }
 
@@ -238,9 +266,14 @@ impl MemberDiscovery {
     }
 
     /// Whether this member was removed. A leader that removes itself hands over first. Replies from peers count only
-    /// while there is no leader: a member restarted with `--force-new-cluster` reports all others as removed, although
-    /// they may still form a working cluster.
-    pub(super) fn is_removed(&self, cx: &Context, is_raft_leader: bool) -> bool {
+    /// while there is no leader and no known fork: a member that release 0.2.0 has forced reports all others as removed,
+    /// although they may have writes that it lacks.
+    pub(super) fn is_removed(
+        &self,
+        cx: &Context,
+        is_raft_leader: bool,
+        has_found_fork: impl Fn() -> bool,
+    ) -> bool {
         // A later entry may make it a new cluster.
         let is_forced = || {
             cx.newest_membership()
@@ -249,7 +282,8 @@ impl MemberDiscovery {
                 .is_some()
         };
         let by_own_log = is_removed(cx, cx.id) && !is_raft_leader && !is_forced();
-        let by_others = || cx.leader().is_none() && self.is_removed_by_majority(cx);
+        let by_others =
+            || cx.leader().is_none() && self.is_removed_by_majority(cx) && !has_found_fork();
         by_own_log || by_others()
     }
 
@@ -306,6 +340,13 @@ impl MemberDiscovery {
 /// Whether the applied log lists member `id` as removed.
 pub(super) fn is_removed(cx: &Context, id: u64) -> bool {
     cx.state_machine.borrow().state.removed().contains(&id)
+}
+
+/// Whether a force has left member `id` behind. It must not be told that it was removed, because its history goes on without
+/// this one. Its survey decides what becomes of it.
+pub(super) fn was_left(cx: &Context, id: u64) -> bool {
+    let forks = || cx.state_machine.borrow().state.cluster().forks();
+    is_removed(cx, id) && forks().iter().flat_map(|it| &it.left).any(|it| it.id == id)
 }
 
 /// Whether a request must be rejected because its sender was removed. The current leader is exempt, because it hands

@@ -1,11 +1,13 @@
 //! The outputs of a member. The caller must perform them in order.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::DirectoryCheck;
 use crate::api::auth::Login;
 use crate::api::error::RequestError;
 use crate::api::response::ClientResponse;
+use crate::api::standing::{Findings, Question, Yielded};
 use crate::raft::PeerMessage;
 use crate::raft::disk_op::DiskOp;
 use crate::state::published::Published;
@@ -21,6 +23,27 @@ pub enum Output {
         to: u64,
         /// The message.
         message: PeerMessage,
+    },
+    /// A question for the processes at these peer URLs. The caller must dial each URL itself, without a tunnel, and pass on
+    /// the results as [`crate::member::Input::Answer`].
+    Ask {
+        /// The number of the round.
+        round: u64,
+        /// The peer URLs.
+        urls: BTreeSet<String>,
+        /// The question.
+        question: Arc<Question>,
+    },
+    /// What this member has found at the addresses that it knows, whenever that changes.
+    Findings(Arc<Findings>),
+    /// This member has yielded to another history, and no longer participates. Store this with its data, and keep it running,
+    /// so that it can tell its operator and other processes.
+    Yielded(Box<Yielded>),
+    /// This member, which is in the state `auto`, gives up its id and no longer participates. Stop it, and run a
+    /// [`Joiner`](crate::survey::joiner::Joiner) in its place.
+    Retired {
+        /// The only cluster that the joiner may give up the data for.
+        cluster_id: u64,
     },
     /// The state that clients see from now on. It precedes the responses that depend on it.
     Publish(Arc<Published>),
@@ -47,7 +70,8 @@ pub enum Output {
         /// The compact revision.
         revision: i64,
     },
-    /// This member was removed from the cluster and no longer participates. The caller must stop it.
+    /// This member was removed from the cluster and no longer participates. The caller must stop it. In the state `auto`,
+    /// the output is [`Output::Retired`] instead.
     Removed,
     /// This member has applied an entry that the leader's log lacks, which means that other disks have lost
     /// acknowledged writes. It no longer participates. Stop it and keep its disk, which may hold the only copy of those

@@ -25,6 +25,8 @@ pub(super) enum Proposer {
     AutoCompaction,
     /// This member, for its own attributes.
     Attributes,
+    /// This member, for the result of its copy check.
+    CopyCheck,
     /// Boxed, so that the proposals of other clients stay small.
     LockKeys(Box<LockProposal>),
 }

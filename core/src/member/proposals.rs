@@ -24,7 +24,7 @@ use super::context::Context;
 use super::kept::Kept;
 use super::pending_proposals::{PendingProposal, PendingProposals, ProposalState, Proposer};
 use crate::api::auth::Caller;
-use crate::api::command::{Command, MemberAttributes, Origin, Request};
+use crate::api::command::{Command, Origin, Request};
 use crate::api::error::RequestError;
 use crate::api::response::{ClientResponse, CommandResponse};
 use crate::raft::message::{Forwarded, ForwardedResult};
@@ -125,12 +125,12 @@ impl Proposals {
         cx.propose(cx.term(), number, command);
     }
 
-    /// Proposes this member's attributes. Unlike other internal proposals, they are forwarded to the leader.
-    pub(super) fn propose_attributes(&mut self, cx: &Context, attributes: MemberAttributes) {
+    /// Proposes a fact about this member. Unlike other internal proposals, it is forwarded to the leader.
+    pub(super) fn propose_to_leader(&mut self, cx: &Context, proposer: Proposer, request: Request) {
         let number = self.pending.add(PendingProposal {
-            proposer: Proposer::Attributes,
+            proposer,
             deadline: cx.request_deadline(),
-            command: Command::new(Request::Publish(attributes), Caller::Server),
+            command: Command::new(request, Caller::Server),
             state: ProposalState::Queued,
             awaits_result: false,
         });
@@ -269,7 +269,10 @@ impl Proposals {
             return false;
         };
         let is_repeated = match proposal.proposer {
-            Proposer::Client(_) | Proposer::Attributes | Proposer::LockKeys(_) => !is_expired,
+            Proposer::Client(_)
+            | Proposer::Attributes
+            | Proposer::CopyCheck
+            | Proposer::LockKeys(_) => !is_expired,
             Proposer::Remote { .. } => includes_remote,
             Proposer::Lessor(_) | Proposer::AutoCompaction => false,
         };

@@ -28,6 +28,7 @@ struct Status {
     leader: Option<u64>,
     reads_need_no_quorum: bool,
     rejection: Option<RequestError>,
+    has_yielded: bool,
     wal_stalled_for: Option<Duration>,
 }
 
@@ -40,6 +41,7 @@ impl Status {
             leader: published.leader,
             reads_need_no_quorum: published.reads_need_no_quorum,
             rejection: published.rejection.clone(),
+            has_yielded: published.has_yielded,
             wal_stalled_for: published.wal_stalled_for,
         }
     }
@@ -62,7 +64,7 @@ impl Member {
         let bytes_in_use = kv.bytes_in_use() + LEASE_QUOTA_BYTES * kv.leases().len() as u64;
         let has_compacted =
             !self.background_compaction.is_running() && bytes_in_use != old.bytes_in_use;
-        let has_discovered = self.member_discovery.take_changed();
+        let has_discovered = self.member_discovery.take_changed(status.applied);
         let has_moved = kv.view.moves != old.view.moves;
         let is_same = !has_moved && !has_new_revision && !has_compacted && !has_discovered;
         if is_same && status == Status::of(old) {
@@ -101,6 +103,7 @@ impl Member {
             leader: status.leader,
             reads_need_no_quorum: status.reads_need_no_quorum,
             rejection: status.rejection,
+            has_yielded: status.has_yielded,
             wal_stalled_for: status.wal_stalled_for,
             members,
             committed_members,
@@ -111,7 +114,7 @@ impl Member {
         self.cx.output(Output::Publish(Arc::new(published)));
     }
 
-    /// Adds the members that others have named and the log does not list. Returns whether there are any.
+    /// Adds the members and the peer URLs that others have named and the log does not list. Returns whether there are any.
     fn add_discovered(&self, members: &mut Vec<MemberInfo>, removed: &BTreeSet<u64>) -> bool {
         let listed = members.len();
         for (id, urls) in self.member_discovery.discovered() {
@@ -120,7 +123,13 @@ impl Member {
                 members.push(MemberInfo::unstarted(*id, urls.clone()));
             }
         }
-        let has_added = members.len() > listed;
+        let mut has_added = members.len() > listed;
+        for member in members.iter_mut() {
+            if let Some(urls) = self.member_discovery.newer_urls(member.id) {
+                member.peer_urls.clone_from(urls);
+                has_added = true;
+            }
+        }
         members.sort_unstable_by_key(|member| member.id);
         has_added
     }
@@ -160,6 +169,7 @@ impl Member {
                 && has_applied_term
                 && !self.corruption_check.is_corrupt(),
             rejection: self.error_for_all_clients(&raft.membership, leader),
+            has_yielded: self.survey.has_yielded(),
             wal_stalled_for: self.wal_stall.stalled_for(self.cx.now),
         }
     }
@@ -176,7 +186,8 @@ impl Member {
         let is_listed = || newest.membership().get_node(&self.cx.id).is_some();
         let may_be_removed =
             self.member_discovery.may_be_removed() || newest.log_id().is_some() && !is_listed();
-        (leader.is_none() && may_be_removed).then_some(RequestError::Stopped)
+        (self.survey.has_yielded() || leader.is_none() && may_be_removed)
+            .then_some(RequestError::Stopped)
     }
 }
 

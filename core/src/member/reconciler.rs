@@ -1,14 +1,13 @@
 //! Moves the membership towards the desired list, one change at a time. It runs on the leader of a cluster whose members
 //! have `--initial-cluster-state auto`.
 //!
-//! A member is added or replaced only at its own request, which [`Joiner`](crate::joiner::Joiner) makes. The leader then
+//! A member is added or replaced only at its own request, which [`Joiner`](crate::survey::joiner::Joiner) makes. The leader then
 //! promotes it, and removes the members that are not listed. Timeouts only choose the moment: each change is an ordinary
 //! membership change, which raft makes safe.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::Member;
 use super::context::Context;
 use super::member_discovery::is_removed;
 use crate::api::join::{
@@ -55,8 +54,25 @@ impl Reconciler {
         self.round.map(|(end, _)| end)
     }
 
+    /// The committed members, and what the sender of a request is to them.
+    pub(super) fn response(&self, cx: &Context, request: &JoinRequest) -> JoinResponse {
+        let applied = *cx.state_machine.borrow().membership.log_id();
+        let cluster = ClusterDescription {
+            id: cx.config.survey.cluster_id,
+            members: members(cx)
+                .map(|it| (it.id, it.peer_urls.clone()))
+                .collect(),
+            is_initial: applied.is_none_or(|it| it.index() == 0),
+        };
+        JoinResponse::Member(cluster, self.verdict(cx, request))
+    }
+
     /// Returns the change that a request asks for, if it is still allowed.
-    fn handle_request(&mut self, cx: &Context, request: JoinRequest) -> Option<MembershipChange> {
+    pub(super) fn handle_request(
+        &mut self,
+        cx: &Context,
+        request: JoinRequest,
+    ) -> Option<MembershipChange> {
         let change = match (request.intent, self.verdict(cx, &request)) {
             (Intent::Replace(id), Verdict::MayReplace(former)) if id == former => {
                 MembershipChange::Remove { id }
@@ -110,27 +126,6 @@ impl Reconciler {
     }
 }
 
-impl Member {
-    /// Answers a process that wants to join. Afterwards, pass the request as [`Input::Join`](super::Input::Join).
-    pub fn answer_join(&self, cluster_id: u64, request: &JoinRequest) -> JoinResponse {
-        let applied = *self.cx.state_machine.borrow().membership.log_id();
-        let cluster = ClusterDescription {
-            id: cluster_id,
-            members: members(&self.cx)
-                .map(|it| (it.id, it.peer_urls.clone()))
-                .collect(),
-            is_initial: applied.is_none_or(|it| it.index() == 0),
-        };
-        JoinResponse::Member(cluster, self.reconciler.verdict(&self.cx, request))
-    }
-
-    pub(super) fn handle_join(&mut self, request: JoinRequest) {
-        if let Some(change) = self.reconciler.handle_request(&self.cx, request) {
-            self.membership_changes.reconcile(&self.cx, change);
-        }
-    }
-}
-
 fn desired(cx: &Context) -> MemberList<'_> {
     MemberList(&cx.published.cluster.desired_list)
 }
@@ -170,9 +165,10 @@ fn unlisted_member(cx: &Context) -> Option<u64> {
     // The state counts only the members that have started, which after a restore may be a single one.
     let agreeing = voters().filter(|it| has_desired_list(cx, it));
     let is_agreed = 2 * agreeing.count() > voters().count();
-    // A voter that works is given up only when all listed members work, so the quorum never depends on it.
+    // A voter that works is given up only when all listed members work, so the quorum never depends on it. They
+    // must also have been checked, or it could be the last good copy.
     let working = voters()
-        .filter(|it| active.contains(&it.id))
+        .filter(|it| active.contains(&it.id) && !cx.published.cluster.unchecked.contains(&it.id))
         .filter_map(|it| list.name_of(it));
     let is_spare = next.is_learner
         || !active.contains(&next.id)

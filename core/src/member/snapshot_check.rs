@@ -11,6 +11,9 @@
 //!
 //! A voter that is itself waiting for a snapshot cannot answer. It may have all entries, and lack a value to apply them.
 //! Such voters do not count when the others disagree, so that two of five can outvote a third while the rest lag.
+//!
+//! An unchecked member has no vote here, and no state of its own to lose. It gets its snapshot even if the voters are tied, so
+//! that a replacement completes beside a dispute.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -127,6 +130,8 @@ struct Voters {
     awaited: BTreeSet<u64>,
     /// The members that are waiting for a snapshot.
     receivers: BTreeSet<u64>,
+    /// Whether the receiver is unchecked.
+    allows_tie: bool,
 }
 
 impl Voters {
@@ -140,6 +145,8 @@ impl Voters {
         let membership = cx.newest_membership();
         let configs = membership.membership().get_joint_config();
         let mut others = configs.last().cloned().unwrap_or_default();
+        let unchecked = &cx.published.cluster.unchecked;
+        others.retain(|id| !unchecked.contains(id));
         let (count, includes_leader) = (others.len(), others.remove(&cx.id));
         let followers = cx.followers();
         // The other voters have not been asked for long enough to be taken for down.
@@ -165,6 +172,7 @@ impl Voters {
             includes_leader,
             awaited: awaited.collect(),
             receivers: receivers.clone(),
+            allows_tie: unchecked.contains(&request.target),
             others,
         }
     }
@@ -192,7 +200,9 @@ impl Voters {
         } else if let Some(id) = self.others.iter().find(differs) {
             let lagging = self.others.intersection(&self.receivers);
             let abstainers = lagging.filter(|id| !agrees(id) && !differs(id)).count();
-            match is_majority_of(self.count - abstainers) {
+            let is_tie = self.awaited.iter().all(|id| agrees(&id) || differs(&id))
+                && self.others.iter().filter(differs).count() <= agreeing + 1;
+            match is_majority_of(self.count - abstainers) || self.allows_tie && is_tie {
                 true => Verdict::Send,
                 false => Verdict::Withhold(*id),
             }
@@ -225,6 +235,7 @@ mod tests {
             others: (2..=count).collect(),
             awaited: awaited.iter().copied().collect(),
             receivers: receivers.iter().copied().collect(),
+            allows_tie: false,
         };
         let comparisons = comparisons.iter();
         let comparisons =

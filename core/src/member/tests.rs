@@ -59,6 +59,23 @@ impl Disk {
         }
     }
 
+    /// Forces a new cluster with the history id 7 on the member with this id.
+    fn force(&mut self, id: u64) {
+        let Recovered {
+            checkpoint,
+            mut log,
+            ..
+        } = self.recovered();
+        let metadata = checkpoint.as_ref().map(|it| &*it.1);
+        let mut own = crate::raft::standing_of(&log, metadata).expect("good metadata");
+        (own.member.id, own.member.peer_urls) = (id, vec![format!("http://127.0.0.1:{id}")]);
+        let force = crate::raft::Force {
+            own,
+            ..Default::default()
+        };
+        self.write(crate::raft::force_new_cluster(&mut log, &force, 7));
+    }
+
     fn recovered(&self) -> Recovered {
         let checkpoint = self
             .checkpoint
@@ -329,7 +346,7 @@ impl Cluster {
         while let Some(output) = self.members.get_mut(&id).and_then(Member::poll_output) {
             busy = true;
             match output {
-                Output::Login { .. } | Output::AttributesPublished => {}
+                Output::Login { .. } | Output::AttributesPublished | Output::Ask { .. } => {}
                 Output::Disk(DiskOp::Write {
                     ticket, records, ..
                 }) => {
@@ -385,7 +402,7 @@ impl Cluster {
                 Output::SnapshotWithheld { target, differs } => {
                     self.withheld.push((target, differs))
                 }
-                Output::Directories(_) | Output::LockKeyCleanupFailed(_) => {}
+                Output::Directories(_) | Output::LockKeyCleanupFailed(_) | Output::Findings(_) => {}
                 Output::LearnerPromoted(learner) => self.promoted.push(learner),
                 Output::Corrupt { .. } => self.corrupt.push(id),
                 Output::CorruptionCleared => self.corruption_cleared.push(id),
@@ -518,4 +535,5 @@ mod proposals;
 mod read_index;
 mod responses;
 mod snapshots;
+mod survey;
 mod wal_stall;

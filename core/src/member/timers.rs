@@ -55,20 +55,27 @@ pub enum Timer {
     ValueRepair,
     /// The leader compares the membership with the desired list.
     Reconciler,
+    /// The next round of questions to the known addresses is due.
+    Survey,
+    /// The result of this member's copy check is proposed again.
+    CopyCheck,
 }
 
 impl Member {
     /// The time of the next timeout, and the timer that causes it.
     pub fn next_timer(&self) -> Option<(Duration, Timer)> {
         if self.is_stopped {
-            return None;
+            let at = self.survey.deadline(&self.cx);
+            return at
+                .filter(|_| self.survey.has_yielded())
+                .zip(Some(Timer::Survey));
         }
         let timers = self.timers().into_iter();
         let set = timers.filter_map(|(timer, at)| Some((at?, timer)));
         set.min_by_key(|(at, _)| *at)
     }
 
-    fn timers(&self) -> [(Timer, Option<Duration>); 24] {
+    fn timers(&self) -> [(Timer, Option<Duration>); 26] {
         let cx = &self.cx;
         let raft = cx.executor.next_deadline().map(|at| at.to_epoch());
         let raft_tasks = (!cx.executor.is_idle()).then_some(cx.now);
@@ -103,6 +110,8 @@ impl Member {
             (Timer::Checkpoint, self.checkpoints.deadline()),
             (Timer::ValueRepair, self.value_repair.deadline()),
             (Timer::Reconciler, self.reconciler.deadline()),
+            (Timer::Survey, self.survey.deadline(cx)),
+            (Timer::CopyCheck, self.copy_check.deadline()),
         ]
     }
 }

@@ -32,6 +32,8 @@ use crate::state::checkpoint::{BadMetadata, Checkpoint, EncodedMetadata, Snapsho
 use crate::state::{Digest, LargeDelete, State, StateHasher, StateMetadata, StateView};
 use crate::storage::codec;
 
+#[cfg(test)]
+mod tests;
 mod waits;
 
 /// The replicated state and its position in the log.
@@ -39,6 +41,8 @@ pub(crate) struct StateMachineData {
     pub(crate) state: State,
     pub(crate) last_applied: Option<LogId>,
     pub(crate) membership: StoredMembership,
+    /// The last applied write of a client, or else the position of the checkpoint or snapshot, which may include one.
+    pub(crate) last_write: Option<LogId>,
     /// Leases that were created or removed since the member last took this list.
     pub(crate) affected_leases: Vec<i64>,
     /// Logins that were applied since the last published view, with their indexes.
@@ -87,6 +91,7 @@ impl StateMachineData {
         Self {
             state: State::new(),
             last_applied: None,
+            last_write: None,
             membership: StoredMembership::default(),
             affected_leases: Vec::new(),
             logins: Vec::new(),
@@ -127,6 +132,7 @@ impl StateMachineData {
         Self {
             state,
             last_applied: meta.last_log_id,
+            last_write: meta.last_log_id,
             membership: meta.last_membership,
             ..Self::new()
         }
@@ -155,6 +161,9 @@ impl StateMachineData {
         let before = self.membership.membership().nodes().map(|(id, _)| *id);
         let left = before.filter(|id| membership.get_node(id).is_none());
         let left: Vec<u64> = left.collect();
+        let is_new = |id: &u64| self.membership.membership().get_node(id).is_none();
+        self.state
+            .add_members(membership.nodes().map(|(id, _)| *id).filter(is_new));
         self.state.remove_members(log_id.index(), &left);
         self.state
             .readmit_members(membership.nodes().map(|(id, _)| *id));
@@ -437,6 +446,9 @@ impl StateMachine {
                 };
                 let affected_lease = lease::affected_lease(command.request());
                 data.affected_leases.extend(affected_lease);
+                if command.request().is_client_write() {
+                    data.last_write = Some(log_id);
+                }
                 match command.request() {
                     Request::Login(login) if data.is_started => {
                         data.logins.push((index, login.clone()))
@@ -574,26 +586,5 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             .has_snapshot
             .get()
             .then(|| self.data.borrow().snapshot()))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::raft::outbox::Outbox;
-
-    #[test]
-    fn a_starting_member_builds_no_response_for_an_incarnation_with_nearby_numbers() {
-        let config = MemberConfig::usual(1);
-        let data = Rc::new(RefCell::new(StateMachineData::new()));
-        let outbox = Rc::new(RefCell::new(Outbox::new(config.incarnation)));
-        let machine = StateMachine::new(&config, data, outbox);
-        let origin = |incarnation| Origin {
-            member: 1,
-            number: first_request_id(incarnation),
-        };
-        assert!(!machine.is_own_proposal(origin(config.incarnation + 1)));
-        machine.data.borrow_mut().is_started = true;
-        assert!(machine.is_own_proposal(origin(config.incarnation)));
     }
 }

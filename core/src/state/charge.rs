@@ -24,6 +24,7 @@ pub(super) fn of(request: &Request, view: &View) -> u64 {
         | Request::Compact(_)
         | Request::Publish(_)
         | Request::NewHistory(_)
+        | Request::CopyChecked(_)
         | Request::CutOver(_)
         | Request::Auth(_)
         | Request::Login(_)

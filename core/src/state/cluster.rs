@@ -12,10 +12,13 @@
 
 use std::collections::BTreeMap;
 
+use bytes::Bytes;
 use metastore_proto::etcdserverpb::AlarmType;
+use prost::Message;
 
 use crate::api::alarm::{Alarm, AlarmChange};
 use crate::api::command::{MemberAttributes, Request};
+use crate::api::history::{Fork, Forks};
 
 /// The highest cluster version that this release supports.
 ///
@@ -28,7 +31,14 @@ use crate::api::command::{MemberAttributes, Request};
 /// | 4 | 0.2 | large values do not count against the memory quota; value files and their repair |
 /// | 5 | 0.2 | the desired list of members |
 /// | 6 | 0.2 | the cut-over of a migration; the marker `member/snap/db`; followers confirm their own reads |
-pub const VERSION: u32 = 6;
+/// | 7 | unreleased | forks record what they leave; an added member is unchecked at first |
+pub const VERSION: u32 = 7;
+
+/// The first cluster version with [`ClusterState::unchecked`].
+const UNCHECKED_SINCE: u32 = 7;
+
+/// The number of forks that are remembered. A forgotten `--force-new-cluster` adds one at every start.
+const FORKS_MAX: usize = 16;
 
 /// The first cluster version in which data directories have a marker in the place of etcd's database. Older releases take
 /// such a directory for etcd's.
@@ -58,9 +68,38 @@ pub struct ClusterState {
     /// The revision at which a live migration to this cluster ended, or 0.
     #[prost(int64, tag = "5")]
     pub cut_over_revision: i64,
+    /// See [`ClusterState::forks`]. They are encoded, because every published view copies this struct.
+    #[prost(bytes = "bytes", tag = "6")]
+    pub encoded_forks: Bytes,
+    /// The added members whose state has not been compared with more than its source. They have no vote in a corruption check.
+    #[prost(fixed64, repeated, tag = "7")]
+    pub unchecked: Vec<u64>,
 }
 
 impl ClusterState {
+    /// The forks that have led to this history, oldest first.
+    pub fn forks(&self) -> Vec<Fork> {
+        Forks::decode(&*self.encoded_forks).unwrap_or_default().all
+    }
+
+    /// Records a fork. If there are too many, one that has left no member is the first to be forgotten.
+    pub(super) fn add_fork(&mut self, fork: Fork) {
+        let mut all = self.forks();
+        if all.len() >= FORKS_MAX {
+            let is_lone = |it: &Fork| it.left.is_empty() && it.overrides == 0;
+            all.remove(all.iter().position(is_lone).unwrap_or(0));
+        }
+        all.push(fork);
+        self.encoded_forks = Forks { all }.encode_to_vec().into();
+    }
+
+    /// Records members that will copy their state from a leader.
+    pub(super) fn add_unchecked(&mut self, ids: impl Iterator<Item = u64>) {
+        if self.version >= UNCHECKED_SINCE {
+            self.unchecked.extend(ids);
+        }
+    }
+
     /// Whether all members can apply this request.
     pub fn supports(&self, request: &Request) -> bool {
         let needed = match request {
@@ -77,6 +116,7 @@ impl ClusterState {
             Request::Quotas(_) => 2,
             Request::NewHistory(_) => 3,
             Request::CutOver(_) => 6,
+            Request::CopyChecked(_) => UNCHECKED_SINCE,
         };
         self.version >= needed
     }

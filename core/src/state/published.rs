@@ -56,6 +56,8 @@ pub struct Published {
     pub reads_need_no_quorum: bool,
     /// The error for all client requests, including serializable reads. `None` if they are served.
     pub rejection: Option<RequestError>,
+    /// Whether this member has yielded to another history. It then rejects all clients for good.
+    pub has_yielded: bool,
     /// How long a WAL write has been waiting for its fsync, rounded down to a multiple of half an election timeout.
     /// `None` if no write has waited that long.
     pub wal_stalled_for: Option<Duration>,
@@ -127,6 +129,7 @@ impl Published {
             leader: None,
             reads_need_no_quorum: false,
             rejection: None,
+            has_yielded: false,
             wal_stalled_for: None,
             members: Arc::new([]),
             committed_members: Arc::new([]),

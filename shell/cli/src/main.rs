@@ -27,13 +27,13 @@ use metastore_allocator::{Allocator, allow_huge_pages, avoid_huge_pages};
 use metastore_server::config::{
     self, Action, Config, ConfigError, LogConfig, LogFormat, LogLevel, LogOutput, Startup,
 };
-use metastore_server::server::{Server, StartError, Stopped};
+use metastore_server::server::{Owner, Server, StartError, Stopped};
 use metastore_server::{logging, notify, signals};
 
 #[global_allocator]
 static ALLOCATOR: Allocator = Allocator;
 
-/// The variable in which a process tells its successor the member id that it has given up.
+/// The variable in which a process tells its successor the member id that it has given up, and the id of the cluster to join.
 const RETIRED: &str = "_METASTORE_RETIRED_MEMBER";
 
 fn main() -> ExitCode {
@@ -141,14 +141,14 @@ fn serve(mut config: Config, warnings: &[String]) -> Result<()> {
     for warning in warnings {
         tracing::warn!("{warning}");
     }
-    let retired = env::var(RETIRED).ok().and_then(|it| it.parse().ok());
+    let retired = env::var(RETIRED).ok().and_then(|it| parse_retired(&it));
     let server = match Server::start(&mut config, retired, etcd_data::convert) {
-        Err(StartError::Rejoins(id)) => return rejoin(id),
+        Err(StartError::Rejoins(it)) => return rejoin(it),
         started => started.map_err(without_sources)?,
     };
     report_ready(&config);
     match server.run() {
-        Stopped::Rejoins(id) => rejoin(id),
+        Stopped::Rejoins(it) => rejoin(it),
         Stopped::Signal(signal) => {
             if let Err(error) = signals::end_by(signal) {
                 print_error(&format!("cannot re-raise signal {signal}: {error}"));
@@ -166,17 +166,30 @@ fn serve(mut config: Config, warnings: &[String]) -> Result<()> {
 }
 
 /// Replaces this process with a new one, which frees all threads, files and memory of the member.
-fn rejoin(id: u64) -> Result<()> {
+fn rejoin(
+    Owner {
+        cluster_id,
+        member_id,
+    }: Owner,
+) -> Result<()> {
     tracing::warn!(
-        member_id = format!("{id:x}"),
+        member_id = format!("{member_id:x}"),
         "giving up this member id; restarting to rejoin under a new one once this member is listed"
     );
     // The successor would take the setting for the operator's.
     allow_huge_pages();
-    let Err(error) = restart::with_variable(RETIRED, &id.to_string());
+    let Err(error) = restart::with_variable(RETIRED, &format!("{member_id} {cluster_id}"));
     Err(error).context(
         "cannot restart this binary; move the data directory aside and start the member again",
     )
+}
+
+fn parse_retired(text: &str) -> Option<Owner> {
+    let (member_id, cluster_id) = text.split_once(' ')?;
+    Some(Owner {
+        cluster_id: cluster_id.parse().ok()?,
+        member_id: member_id.parse().ok()?,
+    })
 }
 
 /// The messages of the server's errors include their causes, which anyhow would print a second time.

@@ -17,6 +17,7 @@ pub mod etcd;
 mod replacement;
 #[cfg(test)]
 mod tests;
+pub mod yielded;
 
 /// A data directory that is locked by this process until the value is dropped.
 ///
@@ -30,6 +31,7 @@ mod tests;
 ///            member/snap/db a marker that stops etcd, and shows installers a member with data
 ///            etcd-*/        the files of the etcd member that this one was converted from
 ///            joining        the id under which a process is asking to join
+///            yielded        the cluster to which the member has yielded, if it has
 ///            replaced-*/    the files of a former member, which are never read or deleted
 /// ```
 #[derive(Debug)]

@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::{io, panic, thread};
 
+use metastore_core::api::standing::Standing;
 use metastore_core::member::Recovered;
 use metastore_core::mvcc::Store;
-use metastore_core::raft::{self, RecoveredLog, force_new_cluster};
+use metastore_core::raft::{self, Force, RecoveredLog, force_new_cluster};
 use metastore_core::state::checkpoint::BadMetadata;
 use metastore_core::storage::checkpoint::{self};
 use metastore_core::storage::codec::{self, DecodeError};
@@ -46,20 +47,22 @@ impl<F: Files> OpenedData<F> {
         raft::restored_members(&self.recovered.log, &self.recovered.checkpoint.as_ref()?.1)
     }
 
+    /// See [`raft::standing_of`].
+    pub fn standing(&self) -> Result<Standing, BadMetadata> {
+        let metadata = self.recovered.checkpoint.as_ref().map(|it| &*it.1);
+        raft::standing_of(&self.recovered.log, metadata)
+    }
+
     /// Durably makes this member the only member of its cluster.
-    pub fn force_new_cluster(
-        &mut self,
-        id: u64,
-        peer_urls: Vec<String>,
-    ) -> Result<(), RecoveryError> {
+    pub fn force_new_cluster(&mut self, force: &Force) -> Result<(), RecoveryError> {
         let (log, history_id) = (&mut self.recovered.log, self.wal.files().nonce().max(1));
-        for record in force_new_cluster(log, id, peer_urls, history_id) {
+        for record in force_new_cluster(log, force, history_id) {
             self.wal.push(record)?;
         }
         self.wal.commit()?;
         tracing::warn!(
-            member_id = format!("{id:x}"),
-            "forced a new cluster with this member as its only member; do not restart any other member of the old cluster on its old data"
+            member_id = format!("{:x}", force.own.member.id),
+            "forced a new cluster with this member as its only member; remove --force-new-cluster before the next start"
         );
         Ok(())
     }

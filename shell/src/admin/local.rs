@@ -12,6 +12,7 @@ use super::{accesses, certificates};
 use crate::access_log::describe_client;
 use crate::metrics;
 use crate::peers::admin::AdminResult;
+use crate::peers::process_id;
 use crate::services::maintenance::quota_in_force;
 use crate::services::watch_streams;
 use crate::tls::Tls;
@@ -85,6 +86,14 @@ fn status(admin: &AdminState) -> MemberStatus {
         }),
         certificates: certificates::list(admin),
         list_problem: admin.membership_log.list_problem(),
+        problems: admin.conflicts.problems(),
+        // A member that is catching up may be at an entry from before a fork.
+        history_id: match admin.context.has_joined(&published) {
+            true => published.cluster.history_id,
+            false => 0,
+        },
+        process_id: process_id(),
+        has_yielded: published.has_yielded,
         has_damaged_values: published.view.files().has_known_damage(),
         is_disk_stalled: published.wal_stalled_for.is_some(),
         is_corrupt: admin.context.alarms().iter().any(|it| {

@@ -28,7 +28,17 @@ const COMPACTION: &str =
 /// Lists the problems of a cluster, beginning with those that make clients fail.
 pub(super) fn find(overview: &OverviewResponse) -> Vec<Problem> {
     let members = &overview.members;
-    let mut all = Vec::from_iter(of_quorum(members));
+    let mut all = Vec::from_iter(members.iter().flat_map(|it| &it.problems).cloned());
+    let own_id = overview.header.map(|it| it.member_id);
+    // The cluster of a member that has yielded is abandoned, so advice on its repair would mislead.
+    if members
+        .iter()
+        .any(|it| it.has_yielded && Some(it.id) == own_id)
+    {
+        return all;
+    }
+    all.extend(of_histories(members));
+    all.extend(of_quorum(members));
     all.extend(overview.alarms.iter().map(|it| of_alarm(it, overview)));
     all.extend(members.iter().filter_map(|it| of_member(it, overview)));
     all.extend(of_desired_members(overview));
@@ -61,6 +71,22 @@ fn critical(what: impl Into<String>, remedy: impl Into<String>) -> Problem {
 
 fn is_reached(member: &MemberStatus) -> bool {
     member.error.is_empty() || member.error == OLDER_RELEASE
+}
+
+/// A forced member keeps its ids, so it still answers the members that it has left.
+fn of_histories(members: &[MemberStatus]) -> Option<Problem> {
+    let mut known = members
+        .iter()
+        .filter(|it| it.history_id != 0 && !it.has_yielded);
+    let one = known.next()?;
+    let other = known.find(|it| it.history_id != one.history_id)?;
+    Some(critical(
+        format!(
+            "{} and {} have different histories, so they do not serve the same data.",
+            one.name, other.name
+        ),
+        "One of them was started with `--force-new-cluster`, or on other data. Stop the members whose history you do not want, move their data directories aside, and add them again.",
+    ))
 }
 
 fn of_quorum(members: &[MemberStatus]) -> Option<Problem> {
@@ -145,7 +171,7 @@ fn of_member(member: &MemberStatus, overview: &OverviewResponse) -> Option<Probl
         )
     } else if !is_reached(member) {
         of_silent_member(member, overview)
-    } else if !member.error.is_empty() {
+    } else if !member.error.is_empty() || member.has_yielded {
         return None;
     } else if member.is_disk_stalled {
         critical(
@@ -234,7 +260,7 @@ fn of_desired_members(overview: &OverviewResponse) -> Vec<Problem> {
     let unlisted = unlisted.map(|it| {
         warning(
             format!("{} is no longer listed.", it.name),
-            "It is removed once most voters have the new list and all listed members vote.",
+            "It is removed once most voters have the new list and all listed members vote and have been compared with the others.",
         )
     });
     missing.chain(unlisted).collect()

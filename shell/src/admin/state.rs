@@ -10,6 +10,7 @@ use super::counters::RecentCounters;
 use crate::admission::Context;
 use crate::clients::Clients;
 use crate::config::{Config, Console};
+use crate::member::conflicts::Conflicts;
 use crate::member::membership_log::MembershipLog;
 use crate::peers::admin::AdminQueue;
 use crate::peers::{Dialer, PeerConnectivity};
@@ -31,6 +32,7 @@ pub(crate) struct AdminState {
     /// The queries that other members have sent.
     pub(super) queries: AdminQueue,
     pub(super) membership_log: MembershipLog,
+    pub(super) conflicts: Conflicts,
     /// The runtimes of the connection threads, which own the watchers.
     pub(super) threads: Mutex<Vec<Handle>>,
     /// The sizes of the largest prefixes, oldest sample first.
@@ -45,7 +47,7 @@ impl AdminState {
         dialer: Dialer,
         connectivity: PeerConnectivity,
         queries: AdminQueue,
-        membership_log: MembershipLog,
+        (membership_log, conflicts): (MembershipLog, Conflicts),
     ) -> Self {
         let console = config.console;
         Self {
@@ -69,6 +71,7 @@ impl AdminState {
             connectivity,
             queries,
             membership_log,
+            conflicts,
             threads: Mutex::default(),
             space: Mutex::default(),
         }

@@ -132,7 +132,8 @@ impl Context {
     /// first start.
     pub(crate) fn has_joined(&self, published: &Published) -> bool {
         let is_named = |it: &MemberInfo| it.id == self.ids.member_id && !it.name.is_empty();
-        published.committed_members.iter().any(is_named)
+        // A restored member may yield before that, and its state is complete.
+        published.has_yielded || published.committed_members.iter().any(is_named)
     }
 
     /// Whether this member is a learner.

@@ -6,7 +6,9 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use metastore_core::api::history::Address;
 use metastore_core::api::response::MemberInfo;
+use metastore_core::api::standing::Yielded;
 use metastore_disk::data_dir::MemberIdentity;
 
 use super::ids::{self, ClusterIds};
@@ -24,6 +26,12 @@ pub(crate) struct Bootstrap {
     pub(crate) initial_members: BTreeMap<u64, Vec<String>>,
     /// The members to connect to until the raft log provides the membership.
     pub(crate) known_members: Arc<[MemberInfo]>,
+    /// The members at the end of the raft log, once that has been read.
+    pub(crate) recovered_members: Vec<Address>,
+    /// See [`own_urls`](super::peer_urls::own_urls).
+    pub(crate) peer_urls: Vec<String>,
+    /// Why an earlier process has yielded on these data.
+    pub(crate) yielded: Option<Yielded>,
 }
 
 /// Why the member's identity cannot be determined. Each error is displayed as one line that says what to change.
@@ -141,11 +149,7 @@ fn from_data(config: &Config, stored: &MemberIdentity) -> Result<Bootstrap, Boot
         data_dir = %config.data_dir.display(),
         "server has already been initialized; --initial-cluster flags are ignored"
     );
-    Ok(Bootstrap {
-        identity: stored.clone(),
-        initial_members: BTreeMap::new(),
-        known_members: Arc::new([]),
-    })
+    Ok(Bootstrap::new(stored.clone()))
 }
 
 /// The ids of such a member are random, so only the name shows whose data these are.
@@ -156,14 +160,22 @@ fn from_managed(config: &Config, identity: &MemberIdentity) -> Result<Bootstrap,
             name: config.name.clone(),
         });
     }
-    Ok(Bootstrap {
-        identity: identity.clone(),
-        initial_members: BTreeMap::new(),
-        known_members: Arc::new([]),
-    })
+    Ok(Bootstrap::new(identity.clone()))
 }
 
 impl Bootstrap {
+    /// A member that knows nothing but its identity.
+    pub(crate) fn new(identity: MemberIdentity) -> Self {
+        Self {
+            identity,
+            initial_members: BTreeMap::new(),
+            known_members: Arc::new([]),
+            recovered_members: Vec::new(),
+            peer_urls: Vec::new(),
+            yielded: None,
+        }
+    }
+
     /// Whether this member was added as a learner, according to the members that it asked.
     pub(crate) fn joins_as_learner(&self) -> bool {
         let mut members = self.known_members.iter();
@@ -294,9 +306,13 @@ fn from_flags(config: &Config) -> Result<Bootstrap, BootstrapError> {
         .iter()
         .map(|(id, urls)| MemberInfo::unstarted(*id, urls.clone()));
     Ok(Bootstrap {
-        identity: MemberIdentity::new(ids.cluster_id, member_id, config.name.clone()),
         known_members: known_members.collect(),
         initial_members,
+        ..Bootstrap::new(MemberIdentity::new(
+            ids.cluster_id,
+            member_id,
+            config.name.clone(),
+        ))
     })
 }
 
@@ -316,9 +332,12 @@ fn join_cluster(config: &Config, dialer: &Dialer) -> Result<Bootstrap, Bootstrap
     }
     let (member_id, cluster) = choose_cluster(config, clusters, failed)?;
     Ok(Bootstrap {
-        identity: MemberIdentity::new(cluster.cluster_id, member_id, config.name.clone()),
-        initial_members: BTreeMap::new(),
         known_members: cluster.members.into(),
+        ..Bootstrap::new(MemberIdentity::new(
+            cluster.cluster_id,
+            member_id,
+            config.name.clone(),
+        ))
     })
 }
 

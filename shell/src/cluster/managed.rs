@@ -1,51 +1,56 @@
-//! Runs the core's [`Joiner`] for a member with `--initial-cluster-state auto`, before the member itself starts.
+//! Runs the core's [`Joiner`] and [`Forcer`] for a member with `--initial-cluster-state auto`, before the member itself starts.
 
 use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
 
 use anyhow::Result;
-use metastore_core::api::join::{ClusterDescription, Obstacle};
-use metastore_core::joiner::{self, Decision, Joiner, Owner};
+use metastore_core::api::history::Position;
+use metastore_core::api::join::{ClusterDescription, JoinResponse, Obstacle, Verdict};
+use metastore_core::api::standing::{Answer, Question, Standing};
+use metastore_core::survey::forcer::{self, Forcer};
+use metastore_core::survey::joiner::{Decision, Joiner, Owner};
 use metastore_disk::data_dir::{DataDir, MemberIdentity};
 use tokio::task::spawn_local;
 use tokio::time::{Instant, sleep};
 
+use super::peer_urls::own_urls;
 use crate::backup::location::Location;
 use crate::config::Config;
 use crate::logging::rate_limit::LogRateLimit;
 use crate::member::membership_log::explain;
 use crate::peers::local_task::block_on;
 use crate::peers::{Dialer, join};
-use crate::transport::listeners;
+use crate::transport::listeners::{self, ListenError};
 
 /// The pause between rounds. It grows with the time that the process has waited for the same thing.
 const PAUSE_MIN: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// Shorter waits are part of every start, and are not reported.
 const QUIET_WAIT: Duration = Duration::from_secs(2);
-/// How long a member with `--force-new-cluster` keeps asking for proof that the quorum is lost.
-const FORCE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Listing a bucket costs money.
 const BACKUP_CHECK_PAUSE: Duration = Duration::from_secs(10);
 
 /// Waits until a cluster has this process as a new member, and returns its identity. Old files are moved aside by then.
+/// `former` is their owner, if there are any.
 pub(crate) fn join(
     config: &mut Config,
     data: &mut DataDir,
+    former: Option<Owner>,
     dialer: &Dialer,
 ) -> Result<MemberIdentity> {
-    let former = data.identity().map(|it| Owner {
-        cluster_id: it.cluster_id,
-        member_id: it.member_id,
-    });
     tracing::info!(
         members = config.member_list(),
         "this process is not a member yet; asking the listed members for their cluster"
     );
     loop {
         let id = data.joining_id(&config.name)?;
-        let joiner = Joiner::new(config.name.clone(), id, former);
+        let joiner = Joiner::new(
+            (config.name.clone(), id),
+            former,
+            Duration::ZERO,
+            config.election_timeout,
+        );
         let Some(cluster) = block_on(run_rounds(config, dialer, joiner))?? else {
             data.forget_joining_id()?;
             continue;
@@ -61,29 +66,58 @@ pub(crate) fn join(
             "{step}"
         );
         data.move_aside()?;
+        data.forget_yielded()?;
         let mut identity = MemberIdentity::new(cluster.id, id, config.name.clone());
         identity.joined = Some(cluster);
         return Ok(identity);
     }
 }
 
-/// Whether `--force-new-cluster` takes effect on the member with this id. See [`joiner::may_force`].
-pub(crate) async fn confirm_forcing(config: &Config, member_id: u64, dialer: &Dialer) -> bool {
-    let (list, deadline) = (config.member_list(), Instant::now() + FORCE_TIMEOUT);
-    let (request, urls) = joiner::ask_before_forcing(&config.name, !member_id, &list);
-    while !request.peer_urls.is_empty() && Instant::now() < deadline {
-        let round = join::ask_all(urls.clone(), &request, dialer, config.election_timeout).await;
-        match joiner::may_force(&list, &round.responses) {
-            Some(true) => return true,
-            Some(false) => break,
-            None => sleep(PAUSE_MAX).await,
+/// Returns the writes that `--force-new-cluster` gives up, or `None` if the flag must be ignored.
+pub(crate) async fn confirm_forcing(
+    config: &Config,
+    own: Standing,
+    dialer: &Dialer,
+) -> Result<Option<Vec<Position>>, ListenError> {
+    let (forcer, began) = (Forcer::new(own, Duration::ZERO), Instant::now());
+    let answer = forcer.answer();
+    serve(config, dialer, move |_| answer.clone())?;
+    loop {
+        let round =
+            join::ask_all(forcer.question(), dialer, config.election_timeout, |_| true).await;
+        match forcer.end_round(began.elapsed(), &round.answers) {
+            Some(forcer::Decision::Force(given_up)) => return Ok(Some(given_up)),
+            Some(forcer::Decision::MayHaveQuorum) => tracing::error!(
+                "ignoring --force-new-cluster, because the listed members may still have a quorum; remove the flag. If they \
+                 have lost their data, start them on empty disks first, or list only this member"
+            ),
+            Some(forcer::Decision::DeferTo(name)) => tracing::warn!(
+                "ignoring --force-new-cluster, because it takes effect on {name:?}; remove the flag once the cluster serves"
+            ),
+            None => {
+                sleep(PAUSE_MAX / 4).await;
+                continue;
+            }
         }
+        return Ok(None);
     }
-    tracing::error!(
-        "ignoring --force-new-cluster, because the listed members may still have a quorum; remove the flag. If they have \
-         lost their data, start them on empty disks first, or list only this member"
-    );
-    false
+}
+
+/// Answers on the peer URLs until the current `LocalSet` ends.
+fn serve(
+    config: &Config,
+    dialer: &Dialer,
+    answer: impl Fn(&Question) -> Answer + Clone + 'static,
+) -> Result<(), ListenError> {
+    for listener in listeners::peer_listeners(config)? {
+        spawn_local(join::serve_answers(
+            listener,
+            config.clone(),
+            dialer.clone(),
+            answer.clone(),
+        ));
+    }
+    Ok(())
 }
 
 /// Reads `--initial-cluster-file` again. Returns whether it is valid.
@@ -103,32 +137,34 @@ async fn run_rounds(
     dialer: &Dialer,
     joiner: Joiner,
 ) -> Result<Option<ClusterDescription>> {
-    let joiner = Rc::new(RefCell::new(joiner));
-    for listener in listeners::peer_listeners(config)? {
-        spawn_local(join::serve_joiner(
-            listener,
-            config.clone(),
-            dialer.clone(),
-            Rc::clone(&joiner),
-        ));
-    }
+    let (joiner, began) = (Rc::new(RefCell::new(joiner)), Instant::now());
+    let answering = Rc::clone(&joiner);
+    serve(config, dialer, move |it| answering.borrow_mut().answer(it))?;
     let (mut log_limit, mut next_backup_check) = (LogRateLimit::default(), Instant::now());
     let mut waiting: (Option<Obstacle>, Instant) = (None, Instant::now());
     loop {
         reload_list(config, &mut log_limit);
-        let (mut request, urls) = joiner.borrow_mut().begin_round(&config.member_list());
-        request.obstacle = waiting.0.filter(|_| waiting.1.elapsed() >= QUIET_WAIT);
-        let round = join::ask_all(urls, &request, dialer, config.election_timeout).await;
-        let checks = joiner.borrow().needs_backup_check(&round.responses)
+        let (mut question, urls) = joiner.borrow_mut().begin_round(
+            began.elapsed(),
+            &config.member_list(),
+            &own_urls(config),
+        );
+        let reported = waiting.0.filter(|_| waiting.1.elapsed() >= QUIET_WAIT);
+        question.request.obstacle = reported.filter(|it| it.is_known_to_all_releases());
+        let round = join::ask_all(
+            (question, urls),
+            dialer,
+            config.election_timeout,
+            ends_round,
+        )
+        .await;
+        let checks = joiner.borrow().needs_backup_check(&round.answers)
             && next_backup_check <= Instant::now();
         let may_bootstrap = checks && has_no_backups(config).await;
         if checks && !may_bootstrap {
             next_backup_check = Instant::now() + BACKUP_CHECK_PAUSE;
         }
-        let obstacle = match joiner
-            .borrow_mut()
-            .end_round(&round.responses, may_bootstrap)
-        {
+        let obstacle = match joiner.borrow_mut().end_round(&round.answers, may_bootstrap) {
             Decision::Start(cluster) => return Ok(Some(cluster)),
             Decision::DrawNewId => return Ok(None),
             Decision::Continue => None,
@@ -136,7 +172,7 @@ async fn run_rounds(
         };
         if obstacle != waiting.0 {
             waiting = (obstacle, Instant::now());
-        } else if let Some(reason) = request.obstacle.map(explain)
+        } else if let Some(reason) = reported.map(explain)
             && log_limit.allows(reason, Instant::now())
         {
             tracing::warn!(
@@ -146,6 +182,12 @@ async fn run_rounds(
         }
         sleep((waiting.1.elapsed() / 8).clamp(PAUSE_MIN, PAUSE_MAX)).await;
     }
+}
+
+/// Whether the other answers are not worth a long wait. Only the leader can admit this process, however long its name takes to
+/// resolve.
+fn ends_round(answer: &Answer) -> bool {
+    matches!(answer.response, JoinResponse::Member(_, it) if it != Verdict::Wait(Obstacle::LeaderIsSilent))
 }
 
 /// A location that cannot be listed may have backups.

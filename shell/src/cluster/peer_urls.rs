@@ -95,6 +95,26 @@ pub fn check_advertised(config: &Config, dns_timeout: Duration) -> Result<(), Co
     })
 }
 
+/// The peer URLs by which others may know this member: those that it advertises, and its entry in `--initial-cluster` if that
+/// only spells them differently.
+pub(crate) fn own_urls(config: &Config) -> Vec<String> {
+    let advertised = &config.initial_advertise_peer_urls;
+    let listed = config
+        .initial_cluster
+        .get(&config.name)
+        .into_iter()
+        .flatten();
+    let mut resolver = Resolver::new(Duration::ZERO);
+    let other_spellings = listed
+        .filter(|it| !advertised.contains(it))
+        .filter(|it| advertised.iter().any(|own| resolver.is_same(own, it)));
+    advertised
+        .iter()
+        .chain(other_spellings)
+        .map(Url::to_string)
+        .collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -28,6 +28,7 @@ fn config() -> MemberConfig {
         attributes: None,
         initial_members: Default::default(),
         known_members: Default::default(),
+        survey: Default::default(),
         heartbeat: second / 10,
         election_timeout: second,
         pre_vote: true,

@@ -3,12 +3,14 @@
 
 mod call_batch;
 
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use metastore_core::api::error::RequestError;
 use metastore_core::api::response::MemberInfo;
+use metastore_core::api::standing::Yielded;
 use metastore_core::member::{Input, Member, Output};
 use metastore_core::mvcc::View;
 use metastore_core::raft::disk_op::DiskOp;
@@ -16,10 +18,13 @@ use metastore_core::state::checkpoint::BadMetadata;
 use metastore_core::state::cluster::VERSION;
 use metastore_core::state::published::Published;
 use metastore_core::storage::wal::Record;
+use metastore_disk::data_dir::yielded;
+use metastore_disk::files::RealFiles;
 
 use self::call_batch::CallBatch;
 use super::compacted_views::CompactedViews;
 use super::compaction_hashes::CompactionHasher;
+use super::conflicts::Conflicts;
 use super::group_commit::GroupCommit;
 use super::membership_log::MembershipLog;
 use super::outbound_queue::{OutboundMessage, OutboundQueue};
@@ -66,6 +71,8 @@ pub(crate) struct Driver {
     pub(crate) exit: Option<DriverExit>,
     pub(crate) tokens: Arc<Tokens>,
     pub(crate) membership_log: MembershipLog,
+    pub(crate) conflicts: Conflicts,
+    pub(crate) data_dir: PathBuf,
     pub(crate) group_commit: GroupCommit,
     pub(crate) metrics: MemberMetrics,
     pub(crate) compaction_hasher: CompactionHasher,
@@ -96,6 +103,8 @@ pub(crate) enum DriverExit {
     TooOld(u32),
     /// The member was removed from the cluster.
     Removed,
+    /// The member gives up its id, to join the cluster with this id.
+    Retired(u64),
     /// The member has applied an entry that its leader lacks or has replaced.
     Diverged {
         /// The leader.
@@ -159,9 +168,9 @@ impl Driver {
                 // Its client may have left.
                 let _ = reader.send(self.member.state_view());
             }
-            for (cluster_id, request, sender) in batch.joiners {
-                self.membership_log.note_request(&request);
-                let _ = sender.send(self.member.answer_join(cluster_id, &request));
+            for (question, sender) in batch.questions {
+                self.membership_log.note_request(&question.request);
+                let _ = sender.send(self.member.answer(&question));
             }
             let mut has_sent = false;
             for inputs in batch.inputs.into_inputs() {
@@ -273,6 +282,14 @@ impl Driver {
                 Output::Compacted { revision } => self.metrics.compacted(revision),
                 Output::Send { to, message } => self.outbound.push(OutboundMessage { to, message }),
                 Output::Removed => self.exit = Some(DriverExit::Removed),
+                Output::Retired { cluster_id } => self.exit = Some(DriverExit::Retired(cluster_id)),
+                Output::Ask {
+                    round,
+                    urls,
+                    question,
+                } => self.outbound_queue.ask((round, urls, question)),
+                Output::Findings(findings) => self.conflicts.set_findings(findings),
+                Output::Yielded(yielded) => self.store_yielded(&yielded),
                 Output::Diverged { leader, index } => {
                     self.exit = Some(DriverExit::Diverged { leader, index });
                 }
@@ -294,11 +311,25 @@ impl Driver {
                 Output::ValueLost { index, revision } => {
                     self.exit = Some(DriverExit::ValueLost { index, revision })
                 }
-                report => log_report(report),
+                report => {
+                    self.conflicts.note_dispute(&report);
+                    log_report(report);
+                }
             }
         }
         if let Some(recorder) = &mut self.recorder {
             recorder.end_step(now, &self.member);
+        }
+    }
+
+    /// The member has left raft, so nothing waits for this thread. Its ports must open, so that it can tell its operator.
+    fn store_yielded(&mut self, record: &Yielded) {
+        if let Err(error) = yielded::write(&RealFiles, &self.data_dir, record) {
+            tracing::error!(%error, "cannot record that this member has yielded, so do not restart it on these data");
+        }
+        if let Some(ready) = self.ready.take() {
+            // The start may have stopped waiting.
+            let _ = ready.send(Ok(Arc::clone(&self.published)));
         }
     }
 
@@ -484,7 +515,8 @@ fn log_corruption(index: u64, by_majority: bool) {
         false => tracing::error!(
             index,
             "this member's data differs from another member's, and no majority confirms either copy, so it rejects writes \
-             and linearizable reads. Start the other members, and keep its data directory until they agree"
+             and linearizable reads. Start the other members, and keep its data directory until they agree. If all of them are \
+             running, compare their data, and replace the member that is wrong"
         ),
     }
 }

@@ -5,12 +5,12 @@ use std::sync::Arc;
 use arc_swap::{ArcSwap, Guard};
 use metastore_core::api::command::Command;
 use metastore_core::api::error::RequestError;
-use metastore_core::api::join::{JoinRequest, JoinResponse};
 use metastore_core::api::lease::{LeaseRequestKind, LeaseResponse};
 use metastore_core::api::lock::{LockCallEnd, LockRequest, LockResponse};
 use metastore_core::api::membership::MembershipChange;
 use metastore_core::api::request::ClientRequest;
 use metastore_core::api::response::{ClientResponse, CommandResponse, MemberInfo};
+use metastore_core::api::standing::{Answer, Question};
 use metastore_core::member::Input;
 use metastore_core::raft::PeerMessage;
 use metastore_core::state::StateView;
@@ -35,8 +35,8 @@ pub(crate) enum MemberCall {
     StepDown(Sender<()>),
     /// Send the whole state. A published view lacks the leases.
     StateView(oneshot::Sender<StateView>),
-    /// A process asks to join the cluster with this id.
-    Join(u64, Box<JoinRequest>, oneshot::Sender<JoinResponse>),
+    /// Another process asks who is here, or asks to join.
+    Question(Box<Question>, oneshot::Sender<Answer>),
     /// Another member has opened a connection.
     Handshake {
         /// The sender.

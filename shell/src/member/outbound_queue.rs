@@ -1,10 +1,12 @@
 //! Carries messages for other members from the driver to the task of the peer connections.
 
+use std::collections::BTreeSet;
 use std::future::poll_fn;
 use std::sync::Arc;
 use std::task::{Poll, Waker};
 
 use metastore_core::api::response::MemberInfo;
+use metastore_core::api::standing::Question;
 use metastore_core::member::DirectoryCheck;
 use metastore_core::raft::PeerMessage;
 
@@ -18,6 +20,9 @@ pub(crate) struct OutboundMessage {
     pub(crate) to: u64,
     pub(crate) message: PeerMessage,
 }
+
+/// The round, the peer URLs and the question of an [`Output::Ask`](metastore_core::member::Output::Ask).
+pub(crate) type SurveyRound = (u64, BTreeSet<String>, Arc<Question>);
 
 /// The queue to that task. Clones share the same queue.
 ///
@@ -33,6 +38,8 @@ pub(crate) struct OutboundBatch {
     pub(crate) members: Option<Arc<[MemberInfo]>>,
     /// The directory ids that handshakes send and check, if they have changed.
     pub(crate) directories: Option<Arc<DirectoryCheck>>,
+    /// The newest round of questions. It repeats any earlier one that was not taken.
+    pub(crate) round: Option<SurveyRound>,
     closed: bool,
     waker: Option<Waker>,
 }
@@ -56,6 +63,11 @@ impl OutboundQueue {
         self.update(|batch| batch.directories = Some(directories));
     }
 
+    /// Has the task dial some URLs, and pass their answers to the member.
+    pub(crate) fn ask(&self, round: SurveyRound) {
+        self.update(|batch| batch.round = Some(round));
+    }
+
     /// Makes the task exit.
     pub(crate) fn close(&self) {
         self.update(|batch| batch.closed = true);
@@ -68,7 +80,8 @@ impl OutboundQueue {
             if batch.closed {
                 return Poll::Ready(None);
             }
-            if batch.messages.is_empty() && batch.members.is_none() && batch.directories.is_none() {
+            let has_news = batch.members.is_some() || batch.directories.is_some();
+            if batch.messages.is_empty() && !has_news && batch.round.is_none() {
                 batch.waker = Some(cx.waker().clone());
                 return Poll::Pending;
             }

@@ -69,6 +69,10 @@ struct SharedPeer {
     undialable: Notify,
     /// Whether the urgent connection is making attempts. The bulk one then waits for their result.
     is_probing: Cell<bool>,
+    /// The process that last responded at the member's URLs.
+    found_process: Cell<Option<u64>>,
+    /// Whether the urgent connection leads to that process without a tunnel, and is in good health.
+    is_answering: Cell<bool>,
     wanted_tunnels: WantedTunnels,
     opened_tunnels: UnboundedSender<OpenedTunnel>,
     log_limit: RefCell<LogRateLimit>,
@@ -85,6 +89,8 @@ struct PeerConnection {
 enum ConnectionEnd {
     /// A new connection was accepted in the meantime.
     Replaced(AcceptedStream),
+    /// The connection is a tunnel, and the member could be dialled.
+    Dialled(AcceptedStream),
     /// The connection broke, or the receiver stopped acknowledging.
     Lost(String),
 }
@@ -120,6 +126,8 @@ impl PeerConnections {
             heard: Notify::new(),
             undialable: Notify::new(),
             is_probing: Cell::new(false),
+            found_process: Cell::new(None),
+            is_answering: Cell::new(false),
             wanted_tunnels: WantedTunnels::default(),
             opened_tunnels,
             log_limit: RefCell::default(),
@@ -144,6 +152,19 @@ impl PeerConnections {
 
     pub(super) fn wanted_tunnels(&self) -> &WantedTunnels {
         &self.shared.wanted_tunnels
+    }
+
+    /// The process that last responded at the member's URLs, and whether it is still answering.
+    pub(super) fn found_process(&self) -> (Option<u64>, bool) {
+        (
+            self.shared.found_process.get(),
+            self.shared.is_answering.get(),
+        )
+    }
+
+    /// Asks the member for an acknowledgement, which tests the urgent connection.
+    pub(super) fn ping(&self) {
+        self.urgent.borrow_mut().ping();
     }
 
     /// Brings the next attempts to connect forward.
@@ -245,33 +266,45 @@ impl PeerConnection {
                     );
                     next = Some(stream);
                 }
-                ConnectionEnd::Lost(reason) => {
-                    let failed = began.elapsed() < FAILED_MAX;
-                    self.queue.borrow_mut().disconnect(Instant::now());
-                    if !self.bulk {
-                        self.peer.connectivity.disconnected(self.peer.id);
-                        let [own] = metrics::id(self.peer.local.member_id);
-                        metrics::PEER_DISCONNECTS
-                            .with_label_values(&[own, self.id()])
-                            .inc();
-                    }
-                    pause = match failed {
-                        true => (pause * 2).clamp(FAILED_PAUSE, FAILED_PAUSE_MAX),
-                        false => Duration::ZERO,
-                    };
-                    if !failed || self.may_log(&reason) {
-                        tracing::warn!(
-                            remote_peer_id = self.id(),
-                            bulk = self.bulk,
-                            error = reason,
-                            "lost the connection to a member"
-                        );
-                    }
+                ConnectionEnd::Dialled(stream) => {
+                    tracing::info!(
+                        remote_peer_id = self.id(),
+                        bulk = self.bulk,
+                        "a member answers at its peer URL again, so its tunnel is closed"
+                    );
+                    next = Some(stream);
                 }
+                ConnectionEnd::Lost(reason) => self.handle_loss(&reason, began, &mut pause),
             }
             if !self.bulk {
+                self.peer.is_answering.set(false);
                 self.peer.count_loss();
             }
+        }
+    }
+
+    /// Records the loss of a connection that was opened at `began`, and sets the pause before the next one.
+    fn handle_loss(&self, reason: &str, began: Instant, pause: &mut Duration) {
+        let failed = began.elapsed() < FAILED_MAX;
+        self.queue.borrow_mut().disconnect(Instant::now());
+        if !self.bulk {
+            self.peer.connectivity.disconnected(self.peer.id);
+            let [own] = metrics::id(self.peer.local.member_id);
+            metrics::PEER_DISCONNECTS
+                .with_label_values(&[own, self.id()])
+                .inc();
+        }
+        *pause = match failed {
+            true => (*pause * 2).clamp(FAILED_PAUSE, FAILED_PAUSE_MAX),
+            false => Duration::ZERO,
+        };
+        if !failed || self.may_log(reason) {
+            tracing::warn!(
+                remote_peer_id = self.id(),
+                bulk = self.bulk,
+                error = reason,
+                "lost the connection to a member"
+            );
         }
     }
 
@@ -320,8 +353,15 @@ impl PeerConnection {
     async fn supervise(&self, mut stream: AcceptedStream, mut losses: u64) -> ConnectionEnd {
         let mut frames = FrameDecoder::default();
         let (mut replacement, mut tunnel) = (None, None);
+        let mut direct = stream.is_tunnel.then(|| Box::pin(self.dial_directly()));
         loop {
             let (health, next_check) = self.check_health(losses);
+            if !self.bulk {
+                let is_found = self.peer.found_process.get() == Some(stream.process);
+                self.peer
+                    .is_answering
+                    .set(health == Health::Good && is_found && !stream.is_tunnel);
+            }
             match health {
                 Health::Good => replacement = None,
                 Health::Suspect => _ = replacement.get_or_insert_with(|| Box::pin(self.dial())),
@@ -347,6 +387,9 @@ impl PeerConnection {
                 () = async { sleep(next_check).await; yield_now().await } => {}
                 accepted = async { replacement.as_mut().expect("checked").await }, if replacement.is_some() => {
                     return ConnectionEnd::Replaced(accepted);
+                }
+                accepted = async { direct.as_mut().expect("checked").await }, if direct.is_some() => {
+                    return ConnectionEnd::Dialled(accepted);
                 }
             }
         }

@@ -18,7 +18,7 @@ use tokio::time::Instant;
 use tonic::{Code, Status};
 
 use super::dialer::PeerStream;
-use super::handshake::Handshake;
+use super::handshake::{Handshake, read_process};
 use super::local_task::{LocalExecutor, LocalTask};
 use crate::config::Url;
 
@@ -51,6 +51,8 @@ pub(super) struct AcceptedStream {
     /// Where the receiver was reached.
     pub(super) url: Url,
     pub(super) is_tunnel: bool,
+    /// The id of the receiver's process.
+    pub(super) process: u64,
     /// How long it took to accept the handshake.
     pub(super) round_trip: Duration,
     _sender: SendRequest<OutgoingFrames>,
@@ -85,8 +87,8 @@ enum GateState {
 pub(super) enum DialError {
     /// The URL cannot be reached, or nothing is listening there.
     Unreachable(String),
-    /// The receiver rejects the handshake.
-    Rejected(Status),
+    /// The receiver, whose process has this id, rejects the handshake.
+    Rejected(Status, u64),
 }
 
 /// The frames of a send queue, as the body of a request.
@@ -207,13 +209,15 @@ async fn request_delivery<T: 'static>(
     if !response.status().is_success() {
         return Err(unreachable(format!("HTTP status {}", response.status())));
     }
+    let process = read_process(response.headers());
     match super::unary::read_status(response.headers()) {
-        Some(status) if status.code() != Code::Ok => Err(DialError::Rejected(status)),
+        Some(status) if status.code() != Code::Ok => Err(DialError::Rejected(status, process)),
         _ => Ok(AcceptedStream {
             acks: response.into_body(),
             gate,
             url: url.clone(),
             is_tunnel: false,
+            process,
             round_trip: began.elapsed(),
             _sender: sender,
             _connection: connection,

@@ -5,6 +5,7 @@ use std::fmt;
 
 use http::{HeaderMap, HeaderName, HeaderValue};
 use metastore_core::member::DirectoryError;
+use metastore_core::peers::sender::Impostor;
 use metastore_core::raft::PEER_PROTOCOL;
 use metastore_core::storage::directories::Directories;
 use tonic::Status;
@@ -17,6 +18,8 @@ pub(super) struct Handshake {
     pub(super) to: u64,
     /// The URLs at which the sender can be reached.
     pub(super) peer_urls: Vec<String>,
+    /// The id of the sender's process, or 0 for release 0.2.0.
+    pub(super) process: u64,
     /// The id of the sender's data directory, or 0 for releases before cluster version 3, which do not send it.
     pub(super) directory: u64,
     /// The data directory ids that the sender has recorded for the other members.
@@ -44,6 +47,8 @@ pub(super) enum HandshakeError {
         directory: u64,
         error: DirectoryError,
     },
+    /// The sender is not the process at the address of the member that it claims to be.
+    Impostor { member: u64, error: Impostor },
 }
 
 const PROTOCOL: HeaderName = HeaderName::from_static("metastore-protocol");
@@ -51,6 +56,8 @@ const CLUSTER: HeaderName = HeaderName::from_static("metastore-cluster");
 const FROM: HeaderName = HeaderName::from_static("metastore-from");
 const TO: HeaderName = HeaderName::from_static("metastore-to");
 const PEER_URLS: HeaderName = HeaderName::from_static("metastore-peer-urls");
+/// The response to a handshake has this header too, even if it is a refusal.
+const PROCESS: HeaderName = HeaderName::from_static("metastore-process");
 const DIRECTORY: HeaderName = HeaderName::from_static("metastore-directory");
 /// Pairs of a member id and a directory id, such as `2=20,3=30`.
 const KNOWN: HeaderName = HeaderName::from_static("metastore-known-directories");
@@ -68,6 +75,7 @@ impl Handshake {
         headers.insert(CLUSTER, HeaderValue::from(self.cluster_id));
         headers.insert(FROM, HeaderValue::from(self.from));
         headers.insert(TO, HeaderValue::from(self.to));
+        write_process(headers, self.process);
         headers.insert(DIRECTORY, HeaderValue::from(self.directory));
         headers.insert(ACK_DELAY, HeaderValue::from(self.ack_delay_ms));
         let known = self.known.iter().take(KNOWN_MAX);
@@ -97,6 +105,7 @@ impl Handshake {
             from: number(headers, &FROM)?,
             to: number(headers, &TO)?,
             peer_urls: list(headers, &PEER_URLS).map(str::to_owned).collect(),
+            process: read_process(headers),
             directory: match headers.contains_key(DIRECTORY) {
                 true => number(headers, &DIRECTORY)?,
                 false => 0,
@@ -126,6 +135,15 @@ impl Handshake {
         }
         Ok(())
     }
+}
+
+pub(super) fn write_process(headers: &mut HeaderMap, process: u64) {
+    headers.insert(PROCESS, HeaderValue::from(process));
+}
+
+/// The id of the process that has sent these headers, or 0.
+pub(super) fn read_process(headers: &HeaderMap) -> u64 {
+    number(headers, &PROCESS).unwrap_or(0)
 }
 
 fn number(headers: &HeaderMap, name: &HeaderName) -> Result<u64, HandshakeError> {
@@ -197,6 +215,23 @@ impl fmt::Display for HandshakeError {
                 "member {member:x} does not name its data directory, so its release is older than the cluster version; \
                  upgrade this member"
             ),
+            Self::Impostor {
+                member,
+                error: Impostor::AddressIsTaken,
+            } => write!(
+                f,
+                "two processes say that they are member {member:x}, and the other one answers at its peer URL; if this \
+                 persists, a data directory was copied, so stop the copy"
+            ),
+            Self::Impostor {
+                member,
+                error: Impostor::OtherUrls,
+            } => write!(
+                f,
+                "the sender says that it is member {member:x}, but it neither advertises nor answers at that member's peer \
+                 URLs; if it runs on a copy of a data directory, stop it, or start it with --force-new-cluster and only \
+                 itself in its list. If the member has moved, run `etcdctl member update {member:x}`"
+            ),
         }
     }
 }
@@ -211,6 +246,7 @@ mod tests {
             from: 2,
             to: 3,
             peer_urls: vec!["http://a:1".into(), "http://b:2".into()],
+            process: 7,
             directory: 20,
             ack_delay_ms: 30,
             known: Directories::from([(3, 30), (4, u64::MAX)]),

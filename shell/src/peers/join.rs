@@ -1,6 +1,6 @@
-//! Carries the Join call, with which a process in `--initial-cluster-state auto` finds its cluster.
+//! Carries the Join call, with which a process asks who is at a peer URL, or asks to join that cluster.
 
-use std::cell::RefCell;
+use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::rc::Rc;
 use std::time::Duration;
@@ -11,12 +11,13 @@ use futures_util::stream::FuturesUnordered;
 use http::Request;
 use hyper::body::Incoming;
 use hyper::service::service_fn;
-use metastore_core::api::join::{JoinRequest, JoinResponse, Obstacle, Verdict};
+use metastore_core::api::join::{Intent, JoinRequest};
 use metastore_core::api::response::MemberInfo;
-use metastore_core::joiner::Joiner;
+use metastore_core::api::standing::{Answer, Details, Question};
 use metastore_core::peers::frame;
 use metastore_core::storage::codec;
 use metastore_proto::peer::JoinMessage;
+use prost::Message;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 use tonic::Status;
@@ -30,7 +31,7 @@ use crate::transport::listeners::{Encryption, Listener};
 
 pub(super) const PATH: &str = "/metastore.peer.v1.Peer/Join";
 
-pub(super) const REQUEST_BYTES_MAX: usize = 4 << 10;
+pub(super) const REQUEST_BYTES_MAX: usize = 32 << 10;
 /// The connections that a process without a cluster serves at a time.
 const INBOUND_MAX: usize = 64;
 /// It covers a DNS server that must time out first, and a TLS handshake on a slow link.
@@ -39,47 +40,52 @@ pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(15);
 /// The results of one request to several peers.
 #[derive(Default)]
 pub(crate) struct Round {
-    pub(crate) responses: Vec<JoinResponse>,
+    /// The answers by URL.
+    pub(crate) answers: Vec<(String, Answer)>,
     /// Each names its URL.
     pub(crate) errors: Vec<String>,
 }
 
-/// Asks all URLs concurrently. Once a member has answered, those that stay silent for `patience` are given up.
+/// Dials a URL, and asks the process there.
+pub(super) async fn ask(url: &str, question: &Question, dialer: &Dialer) -> anyhow::Result<Answer> {
+    let message = JoinMessage {
+        encoded: codec::encode(&question.request),
+        details: question.details.encode_to_vec(),
+    };
+    let url = url.parse()?;
+    let called = timeout(CALL_TIMEOUT, unary::call(&url, dialer, PATH, &message)).await?;
+    let message: JoinMessage = called.map_err(|it| anyhow::anyhow!("{}", it.message()))?;
+    Ok(Answer {
+        response: codec::decode(&message.encoded)?,
+        details: Details::decode(&*message.details)?,
+    })
+}
+
+/// Asks all URLs concurrently. Once somebody has given an answer for which `is_enough`, those that stay silent for `patience`
+/// are given up.
 pub(crate) async fn ask_all(
-    urls: impl IntoIterator<Item = String>,
-    request: &JoinRequest,
+    (question, urls): (Question, BTreeSet<String>),
     dialer: &Dialer,
     patience: Duration,
+    is_enough: impl Fn(&Answer) -> bool,
 ) -> Round {
-    let message = &JoinMessage {
-        encoded: codec::encode(request),
-    };
-    let ask = async |url: &str| -> anyhow::Result<JoinResponse> {
-        let called = timeout(
-            CALL_TIMEOUT,
-            unary::call(&url.parse()?, dialer, PATH, message),
-        )
-        .await?;
-        let response: JoinMessage = called.map_err(|it| anyhow::anyhow!("{}", it.message()))?;
-        Ok(codec::decode(&response.encoded)?)
-    };
     let calls = urls
         .into_iter()
-        .map(async |url| ask(&url).await.map_err(|error| format!("{url}: {error}")));
+        .map(async |url| match ask(&url, &question, dialer).await {
+            Ok(answer) => Ok((url, answer)),
+            Err(error) => Err(format!("{url}: {error}")),
+        });
     let (mut calls, mut round, mut limit) = (
         FuturesUnordered::from_iter(calls),
         Round::default(),
         2 * CALL_TIMEOUT,
     );
     while let Ok(Some(result)) = timeout(limit, calls.next()).await {
-        limit = match &result {
-            // Only the leader can admit the sender, however long its name takes to resolve.
-            Ok(JoinResponse::Member(_, Verdict::Wait(Obstacle::LeaderIsSilent))) => limit,
-            Ok(JoinResponse::Member(..)) => patience,
-            _ => limit,
-        };
+        if result.as_ref().is_ok_and(|it| is_enough(&it.1)) {
+            limit = patience;
+        }
         match result {
-            Ok(response) => round.responses.push(response),
+            Ok(answer) => round.answers.push(answer),
             Err(error) => round.errors.push(error),
         }
     }
@@ -93,23 +99,31 @@ pub(crate) fn requires_certificate(config: &Config) -> bool {
         && config.listen_peer_urls.iter().any(|it| it.scheme.is_tls())
 }
 
-/// Answers a call, if the caller's verified `certificate` is that of the member which it claims to be.
+/// Answers a call, if the caller's verified `certificate` is that of the member which it claims to be. A member that only asks
+/// needs no more than for its other connections, which is any verified certificate.
 pub(super) async fn serve(
     body: Incoming,
     (certificate, is_required): (Option<&Names>, bool),
-    answer: impl AsyncFnOnce(JoinRequest) -> Result<JoinResponse, Status>,
+    answer: impl AsyncFnOnce(Question) -> Result<Answer, Status>,
 ) -> Result<Bytes, Status> {
     let message: JoinMessage = unary::read_request(body, REQUEST_BYTES_MAX).await?;
     let request: JoinRequest =
         codec::decode(&message.encoded).map_err(|it| Status::invalid_argument(it.to_string()))?;
-    if !certificate.map_or(!is_required, |it| is_valid_for(it, &request)) {
+    let details = Details::decode(&*message.details)
+        .map_err(|it| Status::invalid_argument(it.to_string()))?;
+    let only_asks =
+        request.intent == Intent::Ask && request.obstacle.is_none() && details.standing.is_some();
+    if !certificate.map_or(!is_required, |it| only_asks || is_valid_for(it, &request)) {
         return Err(Status::permission_denied(format!(
             "the peer certificate is not valid for the member {:?}; it must name the host of its peer URL, or have its name as the common name",
             request.name
         )));
     }
-    let encoded = codec::encode(&answer(request).await?);
-    Ok(frame::encode(&JoinMessage { encoded }))
+    let Answer { response, details } = answer(Question { request, details }).await?;
+    Ok(frame::encode(&JoinMessage {
+        encoded: codec::encode(&response),
+        details: details.encode_to_vec(),
+    }))
 }
 
 /// The leader checks that the name and the URLs belong together.
@@ -121,25 +135,21 @@ fn is_valid_for(names: &Names, request: &JoinRequest) -> bool {
 }
 
 /// Passes a request to the member thread.
-pub(super) async fn ask_member(
-    calls: &CallQueue,
-    cluster_id: u64,
-    request: JoinRequest,
-) -> Result<JoinResponse, Status> {
+pub(super) async fn ask_member(calls: &CallQueue, question: Question) -> Result<Answer, Status> {
     let (sender, response) = oneshot::channel();
     // A call that is not queued drops its sender.
-    let _ = calls.try_send(MemberCall::Join(cluster_id, request.into(), sender));
+    let _ = calls.try_send(MemberCall::Question(question.into(), sender));
     response
         .await
         .map_err(|_| Status::unavailable("this member is busy or stopping"))
 }
 
-/// Serves a peer listener for a process that is not a member yet.
-pub(crate) async fn serve_joiner(
+/// Serves a peer listener for a process whose member has not started.
+pub(crate) async fn serve_answers(
     listener: (Listener, Encryption),
     config: Config,
     dialer: Dialer,
-    joiner: Rc<RefCell<Joiner>>,
+    answer: impl Fn(&Question) -> Answer + 'static,
 ) {
     let is_required = requires_certificate(&config);
     let urls = config
@@ -148,7 +158,7 @@ pub(crate) async fn serve_joiner(
         .flatten()
         .map(Url::to_string);
     let respond = async move |request: Request<Incoming>, names: Option<Rc<Names>>| {
-        let answer = async |request| Ok(joiner.borrow_mut().answer(&request));
+        let answer = async |question| Ok(answer(&question));
         match request.uri().path() {
             PATH => serve(request.into_body(), (names.as_deref(), is_required), answer).await,
             _ => Err(Status::unavailable(

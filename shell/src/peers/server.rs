@@ -28,7 +28,7 @@ use tonic::Status;
 
 use super::dial::{DELIVER, WINDOW_BYTES};
 use super::discovery::{LIST_MEMBERS, MEMBERS_UNKNOWN};
-use super::handshake::Handshake;
+use super::handshake::{Handshake, write_process};
 use super::inbound_limit::{InboundConnections, InboundPermit};
 use super::local_task::{LocalExecutor, LocalTask};
 use super::tunnel::OpenedTunnel;
@@ -276,7 +276,9 @@ fn respond(
         }
         PeerResponse::Error(Some(status))
     });
-    with_headers(body)
+    let mut response = with_headers(body);
+    write_process(response.headers_mut(), transport.borrow().local.process_id);
+    response
 }
 
 /// Serves the calls that another thread answers.
@@ -287,7 +289,7 @@ async fn respond_later(
     calls: CallQueue,
 ) -> Result<Response<PeerResponse>, Infallible> {
     let certificate = (names.as_deref(), local.requires_certificate);
-    let ask = async |request| join::ask_member(&calls, local.cluster_id, request).await;
+    let ask = async |question| join::ask_member(&calls, question).await;
     Ok(unary_response(match request.uri().path() {
         join::PATH => join::serve(request.into_body(), certificate, ask).await,
         _ => admin::serve(request.into_body(), names.is_some(), &local).await,
@@ -321,13 +323,10 @@ fn deliver(
     shared: &Rc<RefCell<PeerTransport>>,
 ) -> Result<PeerResponse, Status> {
     let mut transport = shared.borrow_mut();
-    let handshake = transport.check_handshake(request.headers())?;
-    let Handshake {
-        from,
-        directory,
-        known,
-        ..
-    } = handshake;
+    let mut handshake = transport.check_handshake(request.headers())?;
+    let (from, directory) = (handshake.from, handshake.directory);
+    let known = std::mem::take(&mut handshake.known);
+    let delay_max = ACK_DELAY_MAX.min(Duration::from_millis(handshake.ack_delay_ms));
     transport.note_sender(from, &handshake.peer_urls);
     let calls = &transport.calls;
     if calls.has_too_many_messages() || calls.send_handshake((from, directory), known).is_err() {
@@ -336,7 +335,7 @@ fn deliver(
     let received = SharedProgress::default();
     let receiving = receive(
         request.into_body(),
-        (from, directory),
+        handshake,
         Rc::clone(shared),
         Rc::clone(&received),
     );
@@ -346,7 +345,7 @@ fn deliver(
         transport: Rc::clone(shared),
         delay: None,
         acknowledged_at: None,
-        delay_max: ACK_DELAY_MAX.min(Duration::from_millis(handshake.ack_delay_ms)),
+        delay_max,
         _receiving: LocalTask::spawn(receiving),
     }))
 }
@@ -375,11 +374,12 @@ fn list_members(transport: &PeerTransport) -> Result<PeerResponse, Status> {
 /// Receives messages until the sender ends the stream.
 async fn receive(
     body: Incoming,
-    (from, directory): (u64, u64),
+    handshake: Handshake,
     transport: Rc<RefCell<PeerTransport>>,
     received: SharedProgress,
 ) {
-    let error = receive_messages(body, (from, directory), &transport, &received)
+    let from = handshake.from;
+    let error = receive_messages(body, &handshake, &transport, &received)
         .await
         .err();
     if let Some(status) = &error {
@@ -401,10 +401,11 @@ async fn receive(
 
 async fn receive_messages(
     mut body: Incoming,
-    (from, directory): (u64, u64),
+    handshake: &Handshake,
     transport: &RefCell<PeerTransport>,
     received: &SharedProgress,
 ) -> Result<(), Status> {
+    let (from, directory) = (handshake.from, handshake.directory);
     let calls = transport.borrow().calls.clone();
     let received_bytes =
         LazyCell::new(|| metrics::PEER_RECEIVED.with_label_values(&metrics::id(from)));
@@ -412,8 +413,7 @@ async fn receive_messages(
     // `serve` logs an error of the connection.
     while let Some(Ok(piece)) = poll_fn(|cx| Pin::new(&mut body).poll_frame(cx)).await {
         let Ok(data) = piece.into_data() else { break };
-        // The directory of the sender may have become known since its handshake.
-        transport.borrow().check_directory(from, directory)?;
+        transport.borrow().check_sender(handshake)?;
         decoder.push(&data);
         let mut messages = Vec::new();
         let (mut frames, mut bytes) = (0, 0);

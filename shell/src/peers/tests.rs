@@ -48,6 +48,17 @@ fn listener() -> (TcpListener, SocketAddr) {
 
 impl TestMember {
     fn start(cluster_id: u64, id: u64, listener: TcpListener, others: &[MemberInfo]) -> Self {
+        let own = member(id, listener.local_addr().expect("bound"));
+        Self::advertising(cluster_id, own, listener, others)
+    }
+
+    fn advertising(
+        cluster_id: u64,
+        own: MemberInfo,
+        listener: TcpListener,
+        others: &[MemberInfo],
+    ) -> Self {
+        let id = own.id;
         let local = LocalMember {
             requires_certificate: false,
             admin: Default::default(),
@@ -55,7 +66,9 @@ impl TestMember {
             cluster_id,
             member_id: id,
             directory_id: 10 * id,
-            peer_urls: vec![format!("http://{}", listener.local_addr().expect("bound"))],
+            process_id: listener.local_addr().expect("bound").port().into(),
+            recovered_members: Vec::new(),
+            peer_urls: own.peer_urls,
             election_timeout: ELECTION_TIMEOUT,
         };
         let (queue, calls) = queue::new();
@@ -218,13 +231,13 @@ fn pass(mut from: TcpStream, mut to: TcpStream, state: &ProxyState, period: u64)
 fn pair() -> (TestMember, Proxy, TestMember) {
     let ((first, _), (second, second_address)) = (listener(), listener());
     let proxy = Proxy::to(second_address);
-    // Member 2 has no URL of member 1, because it would otherwise open tunnels past the proxy.
+    // Member 2 has no usable URL of member 1, because it would otherwise open tunnels past the proxy.
     let undialled = MemberInfo {
-        peer_urls: Vec::new(),
+        peer_urls: vec!["nowhere".into()],
         ..member(1, second_address)
     };
-    let two = TestMember::start(CLUSTER, 2, second, &[undialled]);
-    let one = TestMember::start(CLUSTER, 1, first, &[member(2, proxy.address)]);
+    let two = TestMember::start(CLUSTER, 2, second, std::slice::from_ref(&undialled));
+    let one = TestMember::advertising(CLUSTER, undialled, first, &[member(2, proxy.address)]);
     (one, proxy, two)
 }
 

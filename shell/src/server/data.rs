@@ -1,5 +1,8 @@
 //! Opens the data of a starting member, after it has found out who it is.
 
+use metastore_core::api::history::Address;
+use metastore_core::raft::Force;
+use metastore_core::survey::joiner::Owner;
 use metastore_disk::data_dir::{DataDir, MemberIdentity};
 use metastore_disk::files::RealFiles;
 use metastore_disk::recovery::{self, Loading, OpenedData};
@@ -7,7 +10,7 @@ use metastore_disk::store::StoreOptions;
 
 use super::{StartError, options};
 use crate::cluster::bootstrap::{Bootstrap, bootstrap};
-use crate::cluster::peer_urls::{DNS_TIMEOUT, check_advertised};
+use crate::cluster::peer_urls::{DNS_TIMEOUT, check_advertised, own_urls};
 use crate::cluster::{discovery, managed};
 use crate::config::{Config, Url};
 use crate::memory::MemoryBudget;
@@ -16,11 +19,10 @@ use crate::peers::local_task::block_on;
 use crate::transport::connection_limits::ConnectionLimits;
 
 /// In the state `auto`, joins the cluster if the directory is empty or its member is `retired`, and returns the identity.
-/// It also clears a `--force-new-cluster` that must not take effect.
 pub(super) fn join_if_needed(
     config: &mut Config,
     data: &mut DataDir,
-    retired: Option<u64>,
+    retired: Option<Owner>,
     dialer: &Dialer,
 ) -> Result<Option<MemberIdentity>, StartError> {
     if let Some(path) = &config.wal_dir {
@@ -28,21 +30,16 @@ pub(super) fn join_if_needed(
     }
     data.finish_moving_aside()?;
     let stored = data.identity().cloned();
-    if config.is_managed() && config.force_new_cluster {
-        config.force_new_cluster = match &stored {
-            Some(it) => block_on(managed::confirm_forcing(config, it.member_id, dialer))?,
-            None => {
-                tracing::warn!("ignoring --force-new-cluster, because this member has no data");
-                false
-            }
-        };
-    }
-    if !config.is_managed()
-        || stored
+    let retired = retired.filter(|it| {
+        stored
             .as_ref()
-            .is_some_and(|it| Some(it.member_id) != retired)
-    {
+            .is_some_and(|own| own.member_id == it.member_id)
+    });
+    if !config.is_managed() || stored.is_some() && retired.is_none() {
         return Ok(stored);
+    }
+    if std::mem::take(&mut config.force_new_cluster) {
+        tracing::warn!("ignoring --force-new-cluster, because this member has no usable data");
     }
     if stored.is_none() {
         // A process must not call itself empty while it has files without an identity.
@@ -52,14 +49,15 @@ pub(super) fn join_if_needed(
         }
     }
     // These errors include their causes.
-    managed::join(config, data, dialer)
+    managed::join(config, data, retired, dialer)
         .map(Some)
         .map_err(|it| StartError::Bootstrap(it.to_string()))
 }
 
-/// Opens the data. A new directory gets the identity of this member last, when the log is there.
+/// Opens the data. A new directory gets the identity of this member last, when the log is there. This also clears a
+/// `--force-new-cluster` that must not take effect.
 pub(super) fn open(
-    config: &Config,
+    config: &mut Config,
     (data, identity): (&mut DataDir, Option<MemberIdentity>),
     memory: MemoryBudget,
     limits: ConnectionLimits,
@@ -67,8 +65,10 @@ pub(super) fn open(
 ) -> Result<(Bootstrap, OpenedData<RealFiles>), StartError> {
     let (fresh, has_data) = (identity.is_none(), data.identity().is_some());
     let discover = || discovery::resolve(config).map_err(bootstrap_error);
-    let config = if fresh { &discover()? } else { config };
-    let mut bootstrap = bootstrap(config, identity.as_ref(), dialer).map_err(bootstrap_error)?;
+    let discovered = fresh.then(discover).transpose()?;
+    let flags = discovered.as_ref().unwrap_or(config);
+    let mut bootstrap = bootstrap(flags, identity.as_ref(), dialer).map_err(bootstrap_error)?;
+    bootstrap.peer_urls = own_urls(flags);
     let identity = bootstrap.identity.clone();
     let store = StoreOptions {
         values: memory.values,
@@ -77,12 +77,14 @@ pub(super) fn open(
         ..StoreOptions::default()
     };
     let options = (options::wal_options(config, memory), store);
-    let is_replaceable =
-        config.is_managed() && config.initial_cluster.len() > 1 && !config.force_new_cluster;
+    let is_replaceable = config.is_managed() && config.initial_cluster.len() > 1;
     let mut opened = match recovery::open(data, &identity, options, Loading::Parallel) {
         Err(error) if is_replaceable && has_data && error.is_confirmed_damage() => {
             tracing::error!(%error, "the data of this member are damaged, so it replaces itself; check its disk");
-            return Err(StartError::Rejoins(identity.member_id));
+            return Err(StartError::Rejoins(Owner {
+                cluster_id: identity.cluster_id,
+                member_id: identity.member_id,
+            }));
         }
         opened => opened?,
     };
@@ -93,16 +95,52 @@ pub(super) fn open(
         return Ok((bootstrap, opened));
     }
     if config.force_new_cluster && has_data {
-        let urls = config.initial_advertise_peer_urls.iter();
-        opened.force_new_cluster(identity.member_id, urls.map(Url::to_string).collect())?;
-    } else if opened.has_empty_log() {
-        bootstrap.repeat_first_start(&discover()?, dialer);
+        config.force_new_cluster = force(config, (data, &mut opened), &bootstrap, dialer)?;
+    }
+    if opened.has_empty_log() {
+        let discovered = discovery::resolve(config).map_err(bootstrap_error)?;
+        bootstrap.repeat_first_start(&discovered, dialer);
     } else if let Some(members) = opened.restored_members() {
         bootstrap
             .check_restored(members, dialer)
             .map_err(bootstrap_error)?;
     }
+    bootstrap.recovered_members = opened.standing()?.members;
+    bootstrap.yielded = data.yielded()?;
     Ok((bootstrap, opened))
+}
+
+/// Forces a new cluster, unless the other listed members object. Returns whether it did.
+fn force(
+    config: &Config,
+    (data, opened): (&DataDir, &mut OpenedData<RealFiles>),
+    bootstrap: &Bootstrap,
+    dialer: &Dialer,
+) -> Result<bool, StartError> {
+    let mut own = opened.standing()?;
+    own.member = Address {
+        id: bootstrap.identity.member_id,
+        name: config.name.clone(),
+        peer_urls: bootstrap.peer_urls.clone(),
+    };
+    (own.history.cluster_id, own.list) = (bootstrap.identity.cluster_id, config.member_list());
+    let given_up = match config.is_managed() {
+        true => block_on(managed::confirm_forcing(config, own.clone(), dialer))??,
+        false => Some(Vec::new()),
+    };
+    let Some(given_up) = given_up else {
+        return Ok(false);
+    };
+    let advertised = config.initial_advertise_peer_urls.iter();
+    own.member.peer_urls = advertised.map(Url::to_string).collect();
+    let overrides = data.yielded()?.map_or(0, |it| it.to.history.id);
+    data.forget_yielded()?;
+    opened.force_new_cluster(&Force {
+        own,
+        overrides,
+        given_up,
+    })?;
+    Ok(true)
 }
 
 fn bootstrap_error(error: impl std::fmt::Display) -> StartError {

@@ -6,12 +6,13 @@ use std::time::Duration;
 
 use metastore_core::api::command::MemberAttributes;
 use metastore_core::api::validate::TxnLimits;
-use metastore_core::config::{MemberConfig, MemberLimits};
+use metastore_core::config::{MemberConfig, MemberLimits, SurveyConfig};
 use metastore_core::member::admission::{AdmissionLimits, lease_ttl_seconds_min};
 use metastore_core::state::cluster::VERSION;
 use metastore_disk::data_dir::MemberIdentity;
 use metastore_disk::wal_file::WalOptions;
 
+use super::Shared;
 use super::connections::ConnectionOptions;
 use crate::admission::RequestLimits;
 use crate::cluster::bootstrap::Bootstrap;
@@ -20,8 +21,7 @@ use crate::dispatch::MESSAGE_OVERHEAD_BYTES;
 use crate::http::HttpAccess;
 use crate::memory::MemoryBudget;
 use crate::overload::{Budgets, Distance, LoadLimits};
-use crate::peers::admin::AdminQueue;
-use crate::peers::{Dialer, LocalMember, join};
+use crate::peers::{LocalMember, join, process_id};
 use crate::tls::Tls;
 
 /// Bytes of new log after which a checkpoint is written, so that a restart has little to replay.
@@ -57,6 +57,11 @@ pub(super) fn member_settings(config: &Config, bootstrap: &Bootstrap) -> MemberC
         attributes: Some(member_attributes(config, &bootstrap.identity)),
         initial_members: bootstrap.initial_members.clone(),
         known_members: known.map(|it| (it.id, it.peer_urls.clone())).collect(),
+        survey: SurveyConfig {
+            cluster_id: bootstrap.identity.cluster_id,
+            peer_urls: bootstrap.peer_urls.clone(),
+            yielded: bootstrap.yielded.clone(),
+        },
         heartbeat: config.heartbeat_interval,
         election_timeout: config.election_timeout,
         pre_vote: config.pre_vote,
@@ -97,21 +102,18 @@ fn member_attributes(config: &Config, identity: &MemberIdentity) -> MemberAttrib
     }
 }
 
-pub(super) fn local_member(
-    config: &Config,
-    identity: &MemberIdentity,
-    dialer: Dialer,
-    admin: AdminQueue,
-) -> LocalMember {
-    let urls = config.initial_advertise_peer_urls.iter();
+pub(super) fn local_member(config: &Config, bootstrap: &Bootstrap, shared: &Shared) -> LocalMember {
+    let identity = &bootstrap.identity;
     LocalMember {
-        dialer,
-        admin,
+        dialer: shared.dialer.clone(),
+        admin: shared.queries.clone(),
         requires_certificate: join::requires_certificate(config),
         cluster_id: identity.cluster_id,
         member_id: identity.member_id,
         directory_id: identity.directory_id(),
-        peer_urls: urls.map(Url::to_string).collect(),
+        process_id: process_id(),
+        peer_urls: bootstrap.peer_urls.clone(),
+        recovered_members: bootstrap.recovered_members.clone(),
         election_timeout: config.election_timeout,
     }
 }
@@ -205,9 +207,7 @@ pub(super) fn connection_threads() -> usize {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeMap;
     use std::io;
-    use std::sync::Arc;
     use std::time::Instant;
 
     use metastore_proto::etcdserverpb::{ResponseHeader, WatchResponse};
@@ -229,11 +229,7 @@ mod tests {
     }
 
     fn settings(config: &Config, member_id: u64) -> MemberConfig {
-        let bootstrap = Bootstrap {
-            identity: MemberIdentity::new(1, member_id, config.name.clone()),
-            initial_members: BTreeMap::new(),
-            known_members: Arc::new([]),
-        };
+        let bootstrap = Bootstrap::new(MemberIdentity::new(1, member_id, config.name.clone()));
         member_settings(config, &bootstrap)
     }
 

@@ -1,6 +1,7 @@
 //! Spawns the threads of the server, except the connection threads.
 
 use std::io::{self, Write};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -12,6 +13,7 @@ use metastore_core::member::Input;
 use metastore_core::member::{Member, Recovered};
 use metastore_core::mvcc::View;
 use metastore_core::state::published::Published;
+use metastore_core::survey::joiner::Owner;
 use metastore_disk::files::Files;
 use metastore_disk::store::StoreFiles;
 use metastore_disk::wal_file::Wal;
@@ -30,6 +32,7 @@ use crate::disk::wal_thread::{WalLimits, WalOp, WalThread};
 use crate::flight_recorder::FlightRecorder;
 use crate::member::compacted_views::CompactedViews;
 use crate::member::compaction_hashes::CompactionHasher;
+use crate::member::conflicts::Conflicts;
 use crate::member::driver::{Driver, DriverExit, Readiness};
 use crate::member::group_commit::GroupCommit;
 use crate::member::handle::MemberCall;
@@ -123,6 +126,8 @@ pub(super) struct MemberThread {
     pub(super) outbound: OutboundQueue,
     pub(super) tokens: Arc<Tokens>,
     pub(super) membership_log: MembershipLog,
+    pub(super) conflicts: Conflicts,
+    pub(super) data_dir: PathBuf,
     pub(super) ready: SyncSender<Readiness>,
 }
 
@@ -137,11 +142,6 @@ impl MemberThread {
         let guard = PanicGuard(stopped);
         let stopped = &guard.0;
         let (id, queues) = (self.settings.id, self.queues.clone());
-        let is_managed = self
-            .settings
-            .attributes
-            .iter()
-            .any(|it| !it.member_list.is_empty());
         let exit = self.run(waiter).await;
         // The queue of calls is closed by now, so no call begins to wait after this.
         queues.iter().for_each(|it| it.responses.close());
@@ -158,9 +158,12 @@ impl MemberThread {
                 );
                 let _ = stopped.send(Stopped::Diverged(reason));
             }
-            Some(DriverExit::Removed) if is_managed => {
-                tracing::info!("this member was removed from the cluster");
-                let _ = stopped.send(Stopped::Rejoins(id));
+            Some(DriverExit::Retired(cluster_id)) => {
+                let member_id = id;
+                let _ = stopped.send(Stopped::Rejoins(Owner {
+                    cluster_id,
+                    member_id,
+                }));
             }
             Some(DriverExit::Removed) => {
                 tracing::warn!("{REMOVED}");
@@ -229,6 +232,8 @@ impl MemberThread {
             exit: None,
             tokens: self.tokens,
             membership_log: self.membership_log,
+            conflicts: self.conflicts,
+            data_dir: self.data_dir,
             group_commit: GroupCommit::new(self.origin),
             compaction_hasher: self.compaction_hasher,
             compacted_views: self.compacted_views,

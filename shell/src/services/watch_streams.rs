@@ -269,10 +269,10 @@ impl ThreadWatches {
         Some(at.saturating_sub(self.origin.elapsed()))
     }
 
-    /// Handles new views and timeouts. The streams of a corrupt member end.
+    /// Handles new views and timeouts. The streams of a member that is corrupt or has yielded end.
     fn poll(&mut self) {
-        let is_corrupt = self.streams.source().newest().rejection == Some(RequestError::Corrupt);
-        if is_corrupt {
+        let ends = |it: &Published| it.has_yielded || it.rejection == Some(RequestError::Corrupt);
+        if ends(&self.streams.source().newest()) {
             self.streams.end();
         }
         self.streams.turn(self.origin.elapsed());

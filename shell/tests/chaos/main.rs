@@ -2,10 +2,13 @@
 //! that are cut, delayed or throttled. The clients record a history of all calls, and the simulator's checkers verify
 //! it at the end.
 //!
+//! A second test gives such a cluster to the simulator's careless operator.
+//!
 //! `METASTORE_TEST_SEED` sets the seed, `METASTORE_TEST_CHAOS_SECONDS` the duration of the faults, and
 //! `METASTORE_TEST_MEMBERS` the number of members. A seed gives the same fault schedule, but not the same run: the
 //! scheduling of threads and processes differs.
 
+mod careless;
 mod client;
 mod faults;
 mod members;

@@ -7,6 +7,7 @@ mod lost_disk;
 mod managed;
 mod membership;
 mod no_leader;
+mod one_cluster;
 mod peer_port;
 mod three_members;
 mod tunnels;

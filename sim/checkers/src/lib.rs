@@ -13,6 +13,7 @@ pub mod backup_histories;
 pub mod backups;
 pub mod bank;
 pub mod bounds;
+pub mod careless;
 pub mod connections;
 pub mod corruption;
 pub mod deadlines;

@@ -152,6 +152,19 @@ fn check(
     Ok(checkpoint)
 }
 
+/// The checkpoint with which these members restore a snapshot of `state`.
+pub(crate) fn restored_checkpoint(
+    state: &StateView,
+    members: &BTreeMap<u64, Vec<String>>,
+) -> io::Result<Vec<u8>> {
+    let (file, mut checkpoint) = (
+        bytes_of(Export::snapshot(state, LeaseTime::Remaining)),
+        Cursor::default(),
+    );
+    import(&[file], None, |_| (), &mut checkpoint)?.finish(members)?;
+    Ok(checkpoint.into_inner())
+}
+
 /// Writes the records of these files to `disk`. The caller must finish the import.
 fn import<W: io::Write + io::Seek>(
     files: &[Vec<u8>],

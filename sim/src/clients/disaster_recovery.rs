@@ -5,7 +5,7 @@ use metastore_core::api::command::Request;
 use metastore_core::api::error::RequestError;
 use metastore_core::member::Recovered;
 use metastore_core::mvcc::View;
-use metastore_core::raft::{self, RESTORED_INDEX, RecoveredLog};
+use metastore_core::raft::{self, Force, RESTORED_INDEX, RecoveredLog};
 use metastore_proto::etcdserverpb::PutRequest;
 
 use crate::cluster::Cluster;
@@ -32,7 +32,9 @@ pub(crate) fn force(cluster: &Cluster, id: u64, rng: &mut Rng) -> Result<(), Str
     let has_uncommitted = log.entries.last().map(|it| it.log_id) > log.committed;
     let expected = raft::replay(checkpoint, log).map_err(|it| it.to_string())?;
     disk.crash();
-    let mut recovered = disk.open_forced()?;
+    let mut force = Force::default();
+    (force.own.member.id, force.own.member.peer_urls) = (id, vec!["http://alone".into()]);
+    let mut recovered = disk.open_forced(force)?;
     if rng.permille(500) {
         // The flag is needed only once, also if the member did not get to run.
         disk.crash();

@@ -9,8 +9,10 @@ use std::sync::Arc;
 use std::sync::Mutex;
 use std::time::Duration;
 
+use metastore_core::api::standing::Standing;
 use metastore_core::config::ValueConfig;
 use metastore_core::member::Recovered;
+use metastore_core::raft::Force;
 use metastore_core::state::checkpoint::Checkpoint;
 use metastore_core::storage::directories::Directories;
 use metastore_core::storage::wal::{Record, SegmentHeader};
@@ -30,6 +32,7 @@ use files::SimulatedFiles;
 use page_cache::PageCache;
 use segment_queue::SegmentQueue;
 
+mod at_once;
 mod damage;
 mod files;
 mod forgery;
@@ -158,10 +161,13 @@ impl Disk {
         self.keep_open(opened)
     }
 
-    /// Like [`Disk::open`], but with `--force-new-cluster`.
-    pub(crate) fn open_forced(&mut self) -> Result<Recovered, String> {
+    /// Like [`Disk::open`], but with `--force-new-cluster`. Of the standing in `force`, only the member is used.
+    pub(crate) fn open_forced(&mut self, mut force: Force) -> Result<Recovered, String> {
         let mut opened = self.recover()?;
-        let forced = opened.force_new_cluster(self.member_id, vec!["http://alone".into()]);
+        let member = std::mem::take(&mut force.own.member);
+        let own = opened.standing().map_err(|it| it.to_string())?;
+        force.own = Standing { member, ..own };
+        let forced = opened.force_new_cluster(&force);
         forced.map_err(|it| it.to_string())?;
         self.keep_open(opened)
     }

@@ -5,11 +5,11 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use metastore_core::api::error::{RequestError, SpaceError};
-use metastore_core::api::join::{JoinRequest, JoinResponse};
 use metastore_core::api::lease::LeaseResponse;
 use metastore_core::api::lock::LockCallEnd;
 use metastore_core::api::request::ClientRequest;
 use metastore_core::api::response::ClientResponse;
+use metastore_core::api::standing::{Answer, Question};
 use metastore_core::member::Input;
 use metastore_core::member::Member;
 use metastore_core::member::Output;
@@ -46,8 +46,8 @@ pub(crate) enum Call {
     Request(ClientRequest, Channel<Result<ClientResponse, RequestError>>),
     /// The campaign with this id has ended.
     LockCallEnded(u64, LockCallEnd),
-    /// A process asks to join the cluster with this id.
-    Join(u64, Box<JoinRequest>, Channel<JoinResponse>),
+    /// Another process asks who is here, or asks to join.
+    Question(Box<Question>, Channel<Answer>),
     /// Requests the state, for a backup.
     State(Channel<StateView>),
     Peer {
@@ -235,7 +235,16 @@ fn perform(cluster: &Rc<Cluster>, process: &Rc<Process>, member: &mut Member) ->
             Output::Compacted { revision } => cluster.check_compacted(process, member, revision),
             Output::Login { .. } => {}
             Output::AttributesPublished => process.is_unannounced.set(false),
-            Output::Removed => removed = true,
+            Output::Removed | Output::Retired { .. } => removed = true,
+            Output::Ask {
+                round,
+                urls,
+                question,
+            } => cluster.ask(process, round, urls, &question),
+            Output::Findings(_) | Output::Yielded(_) => {
+                let details = format!("m{} has found another history", process.id);
+                cluster.fail(Failure::new("one-history", details));
+            }
             Output::Directories(check) => cluster.handshakes.set_known(process.id, &check.known),
             Output::LostDirectory { .. } => cluster.lost_directory(process.id),
             Output::SnapshotWithheld { target, .. } => cluster.withheld_snapshot(process, target),

@@ -10,7 +10,6 @@ use metastore_core::api::request::ClientRequest;
 use metastore_core::api::response::ClientResponse;
 use metastore_core::config::{AutoCompaction, MemberConfig};
 use metastore_core::member::{Input, Member, Output, Recovered};
-use metastore_core::raft::disk_op::DiskOp;
 
 use super::Cluster;
 use super::disk::Disk;
@@ -133,37 +132,7 @@ impl<'a> LoneMember<'a> {
     /// Returns the input that follows from an output.
     fn perform(&mut self, output: Output) -> Result<Option<Input>, String> {
         match output {
-            Output::Disk(DiskOp::Write {
-                ticket,
-                records,
-                sync,
-            }) => {
-                self.disk.write(self.now, ticket, records, sync);
-                let result = self
-                    .disk
-                    .commit(None)
-                    .map(drop)
-                    .map_err(|it| it.to_string());
-                return Ok(Some(Input::Written {
-                    up_to: ticket,
-                    result,
-                }));
-            }
-            Output::Disk(DiskOp::Checkpoint(checkpoint)) => {
-                let index = checkpoint.index;
-                self.disk.begin_checkpoint(checkpoint);
-                return Ok(Some(super::storage::checkpointed(
-                    index,
-                    self.disk.write_checkpoint(false),
-                )));
-            }
-            Output::Disk(DiskOp::Read(call, read)) => {
-                return Ok(Some(Input::DiskReply(call, self.disk.read(read, 0))));
-            }
-            Output::Disk(DiskOp::Directories(directories)) => {
-                self.disk.set_directories(directories)
-            }
-            Output::Disk(DiskOp::DropCovered { index }) => _ = self.disk.drop_covered(index),
+            Output::Disk(op) => return Ok(self.disk.perform_at_once(self.now, op)),
             Output::Response { result, .. } => self.response = Some(result),
             Output::Removed => return Err("it takes itself for removed".into()),
             _ => {}

@@ -1,7 +1,7 @@
 //! One process of a member, from its start until it exits or crashes.
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,6 +10,7 @@ use madsim::task::spawn_local;
 use metastore_core::api::error::RequestError;
 use metastore_core::api::join::ClusterDescription;
 use metastore_core::api::response::ClientResponse;
+use metastore_core::api::standing::Question;
 use metastore_core::config::AutoCompaction;
 use metastore_core::config::MemberConfig;
 use metastore_core::config::ValueConfig;
@@ -100,6 +101,8 @@ pub(crate) struct Process {
     pub(crate) replay_end: Cell<(i64, u64)>,
     pub(crate) watch_streams: WatchStreams,
     pub(crate) recording: RefCell<Recording>,
+    /// The newest round of its survey, until its machine makes the calls.
+    pub(crate) survey_round: RefCell<Option<SurveyRound>>,
     /// Wakes the task of the watch streams.
     pub(crate) views: Channel<()>,
 }
@@ -120,6 +123,8 @@ impl ManagedStart {
                 BTreeMap::new()
             }
         };
+        settings.survey.cluster_id = self.joined.id;
+        settings.survey.peer_urls = vec![self.name.clone()];
         settings.known_members = members_if(has_empty_log);
         settings.initial_members = members_if(has_empty_log && self.joined.is_initial);
         if let Some(attributes) = &mut settings.attributes {
@@ -151,7 +156,26 @@ impl PendingRequest {
     }
 }
 
+/// The round, the peer URLs and the question of a member's survey.
+pub(crate) type SurveyRound = (u64, BTreeSet<String>, Question);
+
 impl Cluster {
+    /// Leaves the questions of a member in the state `auto` for its machine. Other members have no addresses here, so their
+    /// calls are lost.
+    pub(super) fn ask(
+        &self,
+        process: &Process,
+        round: u64,
+        urls: BTreeSet<String>,
+        question: &Question,
+    ) {
+        if self.managed.borrow().contains_key(&process.id) {
+            process
+                .survey_round
+                .replace(Some((round, urls, question.clone())));
+        }
+    }
+
     pub(super) fn run(self: &Rc<Self>, id: u64, incarnation: u32, mut recovered: Recovered) {
         let mut rng = Rng::new(self.world.seed, &format!("member {id} {incarnation}"));
         let seed = rng.next_u64();
@@ -213,6 +237,7 @@ impl Cluster {
             replay_end: Cell::new(replays),
             views: Channel::new(),
             recording: RefCell::new(recording),
+            survey_round: RefCell::default(),
         });
         self.processes.borrow_mut().insert(id, Rc::clone(&process));
         self.spawn_tasks(process, member, rng);
@@ -276,7 +301,7 @@ impl Cluster {
         recording
     }
 
-    pub(super) fn settings(
+    pub(crate) fn settings(
         &self,
         id: u64,
         incarnation: u32,
@@ -293,6 +318,7 @@ impl Cluster {
                 .map(|id| (id, vec![format!("http://m{id}")]))
                 .collect(),
             known_members: BTreeMap::new(),
+            survey: Default::default(),
             heartbeat: self.world.heartbeat(),
             election_timeout: Duration::from_millis(self.world.election_ms),
             pre_vote: true,

@@ -75,9 +75,9 @@ pub(super) fn inputs(
                 result: Ok(()),
             }),
             Call::Disk(input) => batch.push(input),
-            Call::Join(cluster_id, request, answer) => {
-                answer.push(member.answer_join(cluster_id, &request));
-                batch.push(Input::Join(request));
+            Call::Question(question, answer) => {
+                answer.push(member.answer(&question));
+                batch.push(Input::Question(question));
             }
             Call::Peer { from, message } => {
                 coverage::receives(cluster, &message);

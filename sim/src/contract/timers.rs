@@ -22,7 +22,7 @@ impl Monitor for Timers {
         if !step.is_tick || self.timeout.is_some_and(|at| at <= step.now + SLACK) {
             return Ok(());
         }
-        if waits_for_heartbeat(output) {
+        if waits_for_heartbeat(step, output) {
             self.timeout = Some(step.now);
             return Ok(());
         }
@@ -44,12 +44,13 @@ impl Monitor for Timers {
     }
 }
 
-/// Two decisions have no timer of their own, because they arise only while heartbeats wake the member: to hand over, and
-/// to give up a lock request that was lost. Another monitor checks the timers for the deadlines of requests.
-fn waits_for_heartbeat(output: &Output) -> bool {
+/// Three decisions have no timer of their own, because they arise only while heartbeats wake the member: to hand over, to
+/// give up a lock request that was lost, and to ask who is at a silent address. Another monitor checks the timers for the deadlines of requests.
+fn waits_for_heartbeat(step: &Step<'_>, output: &Output) -> bool {
     match output {
         Output::Send { message, .. } => message.kind() == MessageKind::Transfer,
         Output::Response { result, .. } => matches!(result, Err(RequestError::TimedOut)),
+        Output::Ask { .. } => step.published.leader.is_some(),
         _ => false,
     }
 }

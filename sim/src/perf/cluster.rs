@@ -436,6 +436,7 @@ fn settings(id: u64, members: u64, seed: u64) -> MemberConfig {
         attributes: None,
         initial_members: (1..=members).map(urls).collect(),
         known_members: BTreeMap::new(),
+        survey: Default::default(),
         heartbeat: Duration::from_millis(100),
         election_timeout: Duration::from_secs(1),
         pre_vote: true,

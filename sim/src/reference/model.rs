@@ -61,6 +61,12 @@ impl Model {
     /// Applies a membership. Nothing changes for the members that stay, except their URLs and roles.
     pub(super) fn change_membership(&mut self, membership: &Configuration) {
         let ids: Vec<u64> = self.members.iter().map(|it| it.id).collect();
+        let is_unchecked = |id: &&u64| self.cluster.version >= 7 && !ids.contains(id);
+        let added = Vec::from_iter(membership.members.keys().filter(is_unchecked));
+        self.cluster.unchecked.extend(added);
+        self.cluster
+            .unchecked
+            .retain(|id| membership.members.contains_key(id));
         for id in ids
             .into_iter()
             .filter(|id| !membership.members.contains_key(id))
@@ -157,6 +163,10 @@ impl Model {
                 is_accepted: self.change_quotas(change),
             },
             Request::Publish(attributes) => self.publish(attributes.clone()).map_err(Error::of)?,
+            Request::CopyChecked(copy) => {
+                self.cluster.unchecked.retain(|id| *id != copy.member_id);
+                CommandResponse::MemberAnnounced
+            }
             Request::CutOver(_) => unreachable!("only the target of a migration has this entry"),
             Request::NewHistory(_) => unreachable!("only a forced new cluster has this entry"),
         })

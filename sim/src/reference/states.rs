@@ -200,6 +200,7 @@ impl Reference {
             leader: _,
             reads_need_no_quorum: _,
             rejection: _,
+            has_yielded: _,
             wal_stalled_for: _,
             members: _,
         } = published;

@@ -42,6 +42,7 @@ struct Plan {
 
 /// Corrupts one member of a cluster whose members agree, and checks the consequences.
 pub(super) async fn is_contained(cluster: &Rc<Cluster>) -> Result<(), Failure> {
+    all_copies_are_checked(cluster).await?;
     let Some(plan) = Plan::draw(cluster) else {
         return Ok(());
     };
@@ -61,6 +62,26 @@ pub(super) async fn is_contained(cluster: &Rc<Cluster>) -> Result<(), Failure> {
         )),
         _ => Ok(()),
     }
+}
+
+/// An added member has no vote in a corruption check until it has been compared, which must not take long.
+async fn all_copies_are_checked(cluster: &Cluster) -> Result<(), Failure> {
+    let deadline = now() + RECOVERY_MAX;
+    let has_unchecked = |id| {
+        cluster
+            .process(id)
+            .is_some_and(|it| !it.published.borrow().cluster.unchecked.is_empty())
+    };
+    while members(cluster).into_iter().any(has_unchecked) {
+        if now() > deadline {
+            return Err(Failure::new(
+                "corruption",
+                "an added member stays unchecked",
+            ));
+        }
+        sleep(PAUSE).await;
+    }
+    Ok(())
 }
 
 async fn follow(cluster: &Rc<Cluster>, plan: &Plan) -> Result<(), String> {

@@ -141,9 +141,6 @@ impl Fleet {
             }
             self.disturb().await;
         }
-        if before == size && size > 1 && kept[0] != 0 && self.machines[0].may_force(self).await {
-            self.fail("a forgotten --force-new-cluster would override a majority".into());
-        }
         self.set_faults(false);
         self.settle(size).await?;
         // The machines that have left come back with the old list, and must stay out.

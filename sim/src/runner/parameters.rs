@@ -29,7 +29,7 @@ macro_rules! number {
 }
 
 /// All parameters. Those whose reduction simplifies a run most come first.
-pub(crate) const ALL: [Parameter; 56] = [
+pub(crate) const ALL: [Parameter; 57] = [
     Parameter {
         name: "fault_phase",
         min: Some(500),
@@ -76,6 +76,7 @@ pub(crate) const ALL: [Parameter; 56] = [
     number!(corrupt_members, Some(0)),
     number!(wiped_members, Some(0)),
     number!(managed_changes, Some(0)),
+    number!(careless_mistakes, None),
     number!(clock_rate_ppm_max, Some(0)),
     Parameter {
         name: "quota_bytes",

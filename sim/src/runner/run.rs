@@ -168,6 +168,9 @@ async fn begin(cluster: Rc<Cluster>) -> Verdict {
 }
 
 async fn run_rounds(cluster: Rc<Cluster>) -> Verdict {
+    if cluster.world.careless_mistakes > 0 {
+        return super::careless::run(&cluster);
+    }
     let mut rng = Rng::new(cluster.world.seed, "restarts of a disk");
     if let Err(details) = restarts::run(cluster.world.disk_restarts, &mut rng) {
         let details = format!(

@@ -141,6 +141,8 @@ pub(crate) struct World {
     pub(crate) wiped_members: u64,
     /// The number of changes that a second cluster, in the state `auto`, goes through in the final phase.
     pub(crate) managed_changes: u64,
+    /// If not 0, the run consists only of a careless operator who makes this many mistakes. It is never drawn.
+    pub(crate) careless_mistakes: u64,
     /// The features that this seed omits.
     pub(crate) omitted: OmittedFeatures,
     /// The minimum duration of the run, which repeats rounds until it is reached. Zero means one round.
@@ -500,7 +502,7 @@ mod tests {
             stall_permille sync_ms_max crash_permille start_crash_permille down_ms_max message_ms_max
             loss_permille duplicate_permille silent_loss connections disk_restarts segment_bytes checkpoint_wal_bytes snapshot_entries
             catch_up_entries clock_rate_ppm_max targeted_fault_permille fragment_bytes size_seed constants_seed election_ms hung_disk_ms coincidence_permille backup_clients flight_recorder
-            other_quota_permille older_release_permille measures_costs drills corrupt_members wiped_members managed_changes auto_promote_learners;
+            other_quota_permille older_release_permille measures_costs drills corrupt_members wiped_members managed_changes careless_mistakes auto_promote_learners;
             beside seed coverage schedule omitted duration without fixed counts latency_max handovers_max
         );
         let mut known: Vec<&str> = parameters::ALL

@@ -20,7 +20,7 @@ const LAYERS: &[&str] = &[
     "conversion",
     "backup",
     "watch",
-    "joiner",
+    "survey",
     "member",
     "flight_recorder",
 ];

@@ -2,17 +2,13 @@
 
 use super::*;
 use crate::api::membership::MembershipChange;
-use crate::raft::force_new_cluster;
 use crate::raft::types::Vote;
 use crate::storage::codec;
 use crate::storage::wal::Record;
 
 /// Starts member 1 from its disk, with a membership of its own at the end of the log.
 fn force_new_cluster_on_member_1(cluster: &mut Cluster) {
-    let mut recovered = cluster.disks[&1].recovered();
-    let urls = vec!["http://127.0.0.1:1".to_owned()];
-    let records = force_new_cluster(&mut recovered.log, 1, urls, 7);
-    cluster.disks.get_mut(&1).expect("a disk").write(records);
+    cluster.disks.get_mut(&1).expect("a disk").force(1);
     cluster.members.clear();
     let mut alone = settings(1, 3, 9);
     alone.initial_members.clear();
@@ -66,8 +62,9 @@ fn a_new_cluster_can_be_forced_without_any_log_entries() {
     }
 }
 
+/// A member that is told of its removal gives up its data in the state `auto`. Only its survey may decide that.
 #[test]
-fn the_other_members_of_a_forced_new_cluster_are_removed() {
+fn the_members_that_a_force_has_left_neither_disturb_it_nor_hear_of_a_removal() {
     let mut cluster = Cluster::new(3);
     cluster.pass(Duration::from_secs(5));
     let others = [2, 3].map(|id| cluster.members.remove(&id).expect("a member"));
@@ -78,8 +75,12 @@ fn the_other_members_of_a_forced_new_cluster_are_removed() {
     }
     cluster.pass(Duration::from_secs(10));
     assert_eq!(cluster.leader(), Some(1));
-    cluster.removed.sort_unstable();
-    assert_eq!(cluster.removed, [2, 3]);
+    cluster.cut_off = vec![3];
+    cluster.pass(Duration::from_secs(10));
+    assert_serves_alone(&mut cluster, 101);
+    assert_eq!(cluster.removed, [0_u64; 0]);
+    let forks = cluster.members[&1].published().cluster.forks();
+    assert!(forks[0].left.iter().map(|it| it.id).eq([2, 3]));
 }
 
 /// Found by the simulator. The survivor stopped at each start, as a removed member does.

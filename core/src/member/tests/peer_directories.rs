@@ -251,9 +251,7 @@ fn a_forced_new_cluster_takes_the_directory_that_its_survivor_has_now() {
     let mut cluster = Cluster::with_directories(&[1, 2, 3]);
     let history = cluster.members[&1].published().cluster.history_id;
     cluster.members.clear();
-    let mut log = cluster.disks[&1].recovered().log;
-    let records = crate::raft::force_new_cluster(&mut log, 1, vec!["http://one".into()], 7);
-    cluster.disks.get_mut(&1).expect("a disk").write(records);
+    cluster.disks.get_mut(&1).expect("a disk").force(1);
     cluster.start_with(with_directory(1, 11, VERSION));
     cluster.pass(SETTLE);
     let state = cluster.members[&1].state_view();

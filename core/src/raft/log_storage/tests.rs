@@ -8,7 +8,7 @@ use openraft::testing::{blank_ent, log_id};
 
 use super::*;
 use crate::raft::disk_op::DiskOp;
-use crate::raft::force_new_cluster::force_new_cluster;
+use crate::raft::force_new_cluster::{Force, force_new_cluster};
 use crate::raft::outbox::Outbox;
 use crate::storage::wal::{Replay, Replayed};
 
@@ -92,7 +92,7 @@ fn entries_of_the_term_of_the_checkpoint_stay() {
 /// the new membership and the new history, both committed.
 fn assert_forces_new_cluster(mut disk: Vec<Record>, purged: LogId) {
     let mut recovered = recover(&disk, purged);
-    disk.extend(force_new_cluster(&mut recovered, 1, Vec::new(), 7));
+    disk.extend(force_new_cluster(&mut recovered, &Force::default(), 7));
     let alone = recovered
         .committed
         .expect("the new membership is committed");

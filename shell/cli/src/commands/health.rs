@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use futures_util::future::join_all;
 use indicatif::BinaryBytes;
 use metastore_proto::etcdserverpb::RangeRequest;
 use metastore_proto::metastorepb::{MemberStatus, OverviewRequest, OverviewResponse, Problem};
@@ -14,7 +15,7 @@ use super::{positive_duration, text};
 
 /// Print the health of the cluster and what is wrong with it
 ///
-/// The exit code is 1 if no member answers, a linearizable read fails, or there is a critical problem.
+/// It asks every endpoint, and each of those asks the members that it knows. The exit code is 1 if no member answers, a linearizable read fails, or there is a critical problem.
 #[derive(clap::Args)]
 pub(super) struct Health {
     /// The output format
@@ -32,19 +33,9 @@ pub(super) struct Health {
 
 impl Health {
     pub(super) async fn run(self) -> Result<()> {
-        let mut overview = OverviewResponse::default();
-        for endpoint in self.cluster.endpoints.split(',') {
-            match self.ask(endpoint).await {
-                Ok(answer) => {
-                    overview = answer;
-                    break;
-                }
-                Err(error) => overview.problems.push(critical(
-                    format!("Cannot get the status: {error:#}."),
-                    "Check the endpoint and the credentials. A member that has yet to join serves no clients, and its log says why.",
-                )),
-            }
-        }
+        let endpoints = self.cluster.endpoints.split(',');
+        let results = join_all(endpoints.map(async |it| (it, self.ask(it).await))).await;
+        let overview = merge(results);
         let health = match overview.problems.iter().map(|it| it.is_critical).max() {
             _ if overview.header.is_none() => "unknown",
             None => "healthy",
@@ -92,6 +83,60 @@ impl Health {
     }
 }
 
+/// The first overview, with what the others add to it.
+fn merge(results: Vec<(&str, Result<OverviewResponse>)>) -> OverviewResponse {
+    let (mut answers, mut errors) = (Vec::new(), Vec::new());
+    for (endpoint, result) in results {
+        match result {
+            Ok(overview) => answers.push((endpoint, overview)),
+            Err(error) => errors.push(critical(
+                format!("Cannot get the status: {error:#}."),
+                "Check the endpoint and the credentials. A member that has yet to join serves no clients, and its log says why.",
+            )),
+        }
+    }
+    let Some(((first_endpoint, first), others)) = answers.split_first() else {
+        return OverviewResponse {
+            problems: errors,
+            ..OverviewResponse::default()
+        };
+    };
+    let mut problems = Vec::new();
+    for (endpoint, other) in others.iter().filter(|it| is_other_cluster(first, &it.1)) {
+        problems.push(critical(
+            format!("{first_endpoint} and {endpoint} belong to different clusters, or to copies of one, so they do not serve the same data."),
+            "If that is intended, never give a client both endpoints. Otherwise run this command for each endpoint alone, and replace the members of the cluster that you do not want.",
+        ));
+        let members = other.members.iter();
+        problems.extend(members.flat_map(|it| &it.problems).cloned());
+    }
+    let mut merged = first.clone();
+    problems.retain(|it| !merged.problems.contains(it));
+    merged.problems.splice(..0, problems);
+    merged.problems.sort_by_key(|it| !it.is_critical);
+    merged
+}
+
+/// Whether two members have different cluster ids or histories, or know one member by different processes.
+fn is_other_cluster(one: &OverviewResponse, other: &OverviewResponse) -> bool {
+    let differ = |one: u64, other: u64| one != other && one != 0 && other != 0;
+    let [one_id, other_id] = [one, other].map(|it| it.header.unwrap_or_default());
+    let history = |overview: &OverviewResponse, id| {
+        let own = overview.members.iter().find(|it| it.id == id);
+        own.map_or(0, |it| it.history_id)
+    };
+    let has_twin = |member: &MemberStatus| {
+        let mut twins = other.members.iter().filter(|it| it.id == member.id);
+        twins.any(|it| differ(it.process_id, member.process_id))
+    };
+    one_id.cluster_id != other_id.cluster_id
+        || differ(
+            history(one, one_id.member_id),
+            history(other, other_id.member_id),
+        )
+        || one.members.iter().any(has_twin)
+}
+
 fn critical(what: String, remedy: &str) -> Problem {
     Problem {
         is_critical: true,
@@ -104,6 +149,7 @@ fn role(member: &MemberStatus) -> &'static str {
     match member.leader {
         _ if member.is_learner => "learner",
         _ if !member.error.is_empty() => "unreachable",
+        _ if member.has_yielded => "yielded",
         0 => "leaderless",
         leader if leader == member.id => "leader",
         _ => "follower",

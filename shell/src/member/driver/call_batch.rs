@@ -1,7 +1,7 @@
 //! Sorts the calls that the member thread received together into inputs for the core and requests to the driver.
 
-use metastore_core::api::join::{JoinRequest, JoinResponse};
 use metastore_core::api::request::ClientRequest;
+use metastore_core::api::standing::{Answer, Question};
 use metastore_core::member::{Input, InputBatch};
 use metastore_core::state::StateView;
 use tokio::sync::oneshot;
@@ -20,7 +20,7 @@ pub(super) struct CallBatch {
     /// The error that stopped the WAL.
     pub(super) wal_failure: Option<String>,
     pub(super) state_readers: Vec<oneshot::Sender<StateView>>,
-    pub(super) joiners: Vec<(u64, Box<JoinRequest>, oneshot::Sender<JoinResponse>)>,
+    pub(super) questions: Vec<(Box<Question>, oneshot::Sender<Answer>)>,
     pub(super) stop: bool,
 }
 
@@ -70,9 +70,9 @@ impl CallBatch {
             }
             MemberCall::Disk(input) => inputs.push(*input),
             MemberCall::StateView(reader) => self.state_readers.push(reader),
-            MemberCall::Join(cluster_id, request, sender) => {
-                inputs.push(Input::Join(request.clone()));
-                self.joiners.push((cluster_id, request, sender));
+            MemberCall::Question(question, sender) => {
+                inputs.push(Input::Question(question.clone()));
+                self.questions.push((question, sender));
             }
             MemberCall::Stop => self.stop = true,
         }

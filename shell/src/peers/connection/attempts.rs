@@ -76,7 +76,7 @@ impl PeerConnection {
                 }
                 Some(accepted) = handshakes.next() => match accepted {
                     Ok(stream) => return stream,
-                    Err(DialError::Rejected(status)) => {
+                    Err(DialError::Rejected(status, _)) => {
                         self.log_failure(status.message(), "a member refuses the connection");
                         next = with_jitter(PAUSE_MAX);
                     }
@@ -106,6 +106,21 @@ impl PeerConnection {
                         connecting.push(self.open_stream(urls[number % urls.len()].clone(), pause));
                         number += 1;
                     }
+                }
+            }
+        }
+    }
+
+    /// Tries the member's own URLs while a tunnel is in use. The process that answers there wins over the one in the tunnel.
+    pub(super) async fn dial_directly(&self) -> AcceptedStream {
+        loop {
+            sleep_until(with_jitter(PAUSE_MAX)).await;
+            let urls = self.peer.urls.borrow().clone();
+            for url in urls {
+                if let Ok((opened, _)) = self.open_stream(url, PAUSE_MAX / 2).await
+                    && let Ok(stream) = self.shake_hands(opened, PAUSE_MAX / 2).await
+                {
+                    return stream;
                 }
             }
         }
@@ -180,6 +195,7 @@ impl PeerConnection {
             from: local.member_id,
             to: self.peer.id,
             peer_urls: local.peer_urls.clone(),
+            process: local.process_id,
             directory: local.directory_id,
             ack_delay_ms: (local.election_timeout / 10)
                 .as_millis()
@@ -198,14 +214,16 @@ impl PeerConnection {
         let stream = stream.map_err(|error| DialError::Unreachable(format!("{url}: {error}")))?;
         let limit = HANDSHAKE_TIMEOUT.max(TIMEOUT_PAUSES * pause);
         let is_tunnel = permit.is_none();
-        let mut accepted = dial::shake_hands(
-            (stream, permit),
-            &url,
-            &self.handshake(),
-            Rc::clone(&self.queue),
-            limit,
-        )
-        .await?;
+        let (handshake, queue) = (self.handshake(), Rc::clone(&self.queue));
+        let result = dial::shake_hands((stream, permit), &url, &handshake, queue, limit).await;
+        // Two members that advertise other URLs refuse each other at first, and must still learn who is at the address.
+        if let Ok(AcceptedStream { process, .. }) | Err(DialError::Rejected(_, process)) = &result
+            && !is_tunnel
+            && self.peer.found_process.replace(Some(*process)) != Some(*process)
+        {
+            self.peer.is_answering.set(false);
+        }
+        let mut accepted = result?;
         accepted.is_tunnel = is_tunnel;
         Ok(accepted)
     }

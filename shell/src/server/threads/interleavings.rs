@@ -67,6 +67,7 @@ fn settings() -> MemberConfig {
         }),
         initial_members: BTreeMap::from([(1, vec!["http://one".into()])]),
         known_members: BTreeMap::new(),
+        survey: Default::default(),
         heartbeat: Duration::from_millis(100),
         election_timeout: Duration::from_secs(1),
         pre_vote: true,
@@ -100,6 +101,8 @@ impl Threads {
         let ((ready, readiness), (stop, stopped)) = (sync_channel(2), channel());
         let member = MemberThread {
             membership_log: Default::default(),
+            conflicts: Default::default(),
+            data_dir: dir.to_owned(),
             settings: settings(),
             recovered: Recovered::default(),
             origin: Instant::now(),

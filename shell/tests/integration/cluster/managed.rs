@@ -14,17 +14,17 @@ use serde_json::Value;
 
 use crate::identity_of;
 
-fn managed(count: usize, flags: &[&str]) -> Cluster {
+pub(super) fn managed(count: usize, flags: &[&str]) -> Cluster {
     let mut cluster = Cluster::of(count, flags);
     cluster.set_initial_clusters("auto");
     cluster
 }
 
-fn run(words: &str) -> ProcessOutput {
+pub(super) fn run(words: &str) -> ProcessOutput {
     run_to_exit(Command::new(program_under_test()).args(words.split(' ')))
 }
 
-fn status(member: &ServerProcess, flags: &str) -> (bool, Value) {
+pub(super) fn status(member: &ServerProcess, flags: &str) -> (bool, Value) {
     let output = run(&format!(
         "status -w json --endpoints {}{flags}",
         member.client_url()
@@ -35,7 +35,7 @@ fn status(member: &ServerProcess, flags: &str) -> (bool, Value) {
     )
 }
 
-async fn logs(member: &ServerProcess, text: &str) {
+pub(super) async fn logs(member: &ServerProcess, text: &str) {
     eventually(text, async || {
         member
             .stderr()
@@ -46,7 +46,7 @@ async fn logs(member: &ServerProcess, text: &str) {
     .await;
 }
 
-async fn has_voters(member: &ServerProcess, count: usize) {
+pub(super) async fn has_voters(member: &ServerProcess, count: usize) {
     eventually("the cluster has its desired members", async || {
         let (_, status) = status(member, "");
         let works = |it: &Value| it["role"] == "leader" || it["role"] == "follower";

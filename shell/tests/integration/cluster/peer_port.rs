@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use futures_util::stream;
 use metastore_core::raft::PEER_PROTOCOL;
+use metastore_proto::metastorepb::OverviewRequest;
 use metastore_proto::peer::peer_client::PeerClient;
 use metastore_proto::peer::{ListMembersRequest, MessageBatch};
 use metastore_test_support::{
@@ -26,6 +27,17 @@ async fn send(member: &ServerProcess, (from, directory): (u64, u64), messages: V
     let cluster_id = known.expect("a list").into_inner().cluster_id;
     let to = status(member).await.expect("a status").header;
     let to = to.expect("a header").member_id;
+    let overview = member
+        .connect()
+        .await
+        .admin
+        .overview(OverviewRequest {})
+        .await;
+    let members = overview.expect("an overview").into_inner().members;
+    let process = members
+        .iter()
+        .find(|it| it.id == from)
+        .map_or(0, |it| it.process_id);
     let messages = messages.into_iter().map(Into::into).collect();
     let mut request = Request::new(stream::iter([MessageBatch { messages }]));
     for (name, value) in [
@@ -33,6 +45,7 @@ async fn send(member: &ServerProcess, (from, directory): (u64, u64), messages: V
         ("metastore-cluster", cluster_id),
         ("metastore-from", from),
         ("metastore-directory", directory),
+        ("metastore-process", process),
         ("metastore-to", to),
     ] {
         let value = value.to_string().parse().expect("a number is plain text");

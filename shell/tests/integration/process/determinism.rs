@@ -153,6 +153,7 @@ fn settings(seed: u64) -> MemberConfig {
         attributes: None,
         initial_members: BTreeMap::from([(1, vec!["http://127.0.0.1:2380".to_owned()])]),
         known_members: BTreeMap::new(),
+        survey: Default::default(),
         heartbeat: Duration::from_millis(100),
         election_timeout: Duration::from_secs(1),
         pre_vote: true,
@@ -212,7 +213,10 @@ fn describe(member: &mut Member, text: &mut String, unconfirmed: &mut Vec<u64>) 
             | Output::ValuesRepaired { .. }
             | Output::AwaitsValue { .. }
             | Output::ValueLost { .. } => unreachable!("everything is in memory"),
-            Output::Removed => writeln!(text, "removed"),
+            Output::Removed | Output::Retired { .. } => writeln!(text, "removed"),
+            Output::Ask { urls, question, .. } => writeln!(text, "ask {urls:?} {question:?}"),
+            Output::Findings(findings) => writeln!(text, "{findings:?}"),
+            Output::Yielded(yielded) => writeln!(text, "{yielded:?}"),
             Output::Corrupt { index, .. } => writeln!(text, "corrupt {index}"),
             Output::Diverged { index, .. } => writeln!(text, "diverged {index}"),
             Output::AttributesPublished => writeln!(text, "attributes published"),

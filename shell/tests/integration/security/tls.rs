@@ -236,10 +236,13 @@ async fn delivers(
             .metadata_mut()
             .insert(name, id.as_str().unwrap().parse().unwrap());
     }
-    PeerClient::new(endpoint.unwrap().connect_lazy())
+    let response = PeerClient::new(endpoint.unwrap().connect_lazy())
         .deliver(request)
-        .await
-        .is_ok()
+        .await;
+    // The real member is running, so a caller that has got past TLS is then refused as its copy.
+    response
+        .err()
+        .is_none_or(|it| it.message().starts_with("two processes say"))
 }
 
 #[tokio::test]
@@ -287,7 +290,7 @@ async fn the_id_of_a_real_member_gets_nobody_past_tls() {
     }
     assert!(
         delivers(member, &ids, Some(ca.client("by-name"))).await,
-        "only TLS keeps them out"
+        "TLS admits a valid certificate"
     );
 }
 

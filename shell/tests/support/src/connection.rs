@@ -7,6 +7,7 @@ use metastore_proto::etcdserverpb::{
     lease_client::LeaseClient, maintenance_client::MaintenanceClient, watch_client::WatchClient,
 };
 use metastore_proto::health::health_client::HealthClient;
+use metastore_proto::metastorepb::admin_client::AdminClient;
 use metastore_proto::v3electionpb::election_client::ElectionClient;
 use metastore_proto::v3lockpb::lock_client::LockClient;
 use tonic::transport::{Channel, Endpoint};
@@ -14,6 +15,7 @@ use tonic::transport::{Channel, Endpoint};
 /// The stubs a test needs, over one HTTP/2 connection. Cloning shares the connection.
 #[derive(Clone)]
 pub struct Connection {
+    pub admin: AdminClient<Channel>,
     pub auth: AuthClient<Channel>,
     pub kv: KvClient<Channel>,
     pub lease: LeaseClient<Channel>,
@@ -50,6 +52,7 @@ impl Connection {
             .await
             .map_err(|error| format!("{url}: {error}"))?;
         Ok(Self {
+            admin: AdminClient::new(channel.clone()),
             auth: AuthClient::new(channel.clone()),
             kv: KvClient::new(channel.clone()).max_decoding_message_size(usize::MAX),
             lease: LeaseClient::new(channel.clone()),

@@ -12,6 +12,7 @@ pub mod connection;
 pub mod etcd_programs;
 pub mod etcdctl;
 pub mod eventually;
+pub mod forgery;
 pub mod http_client;
 pub mod json_client;
 pub mod membership;

@@ -90,7 +90,14 @@ impl ServerProcess {
     /// Sets `--initial-cluster` and `--initial-cluster-state` for its next start.
     pub fn set_cluster(&mut self, members: &str, state: &'static str) {
         self.member.initial_cluster = Some(members.to_owned());
+        self.member.initial_cluster_file = None;
         self.member.initial_cluster_state = state;
+    }
+
+    /// Sets `--initial-cluster-state auto` for its next start, with the members in this file.
+    pub fn set_cluster_file(&mut self, path: &Path) {
+        self.member.initial_cluster_file = Some(path.to_owned());
+        self.member.initial_cluster_state = "auto";
     }
 
     /// Replaces the program for its next start.
@@ -323,6 +330,12 @@ impl Drop for ServerProcess {
 
 fn read_log(path: &Path) -> String {
     String::from_utf8_lossy(&fs::read(path).unwrap_or_default()).into_owned()
+}
+
+/// Copies a directory with all its contents.
+pub fn copy_directory(from: &Path, to: &Path) {
+    let copied = run_to_exit(Command::new("cp").arg("-aT").args([from, to]));
+    assert!(copied.status.success(), "{copied:?}");
 }
 
 /// Runs a command until it exits by itself.

@@ -6,9 +6,10 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use madsim::task::spawn_local;
-use metastore_core::api::join::{ClusterDescription, JoinRequest, JoinResponse};
-use metastore_core::joiner::{self, Decision, Joiner, Owner};
+use metastore_core::api::join::ClusterDescription;
+use metastore_core::api::standing::{Answer, Question};
 use metastore_core::member::Input;
+use metastore_core::survey::joiner::{Decision, Joiner, Owner};
 
 use super::{Fleet, MACHINES};
 use crate::cluster::ManagedStart;
@@ -97,7 +98,7 @@ impl Machine {
             match self.owner.get() {
                 _ if !self.is_on.get() => self.kill(fleet),
                 Some(owner) if state == Some(NodeState::InService) => {
-                    self.monitor(fleet, owner).await
+                    self.serve(fleet, owner).await
                 }
                 former => self.join(fleet, former, state).await,
             }
@@ -105,24 +106,17 @@ impl Machine {
         }
     }
 
-    /// Whether `--force-new-cluster` would take effect on this machine.
-    pub(super) async fn may_force(&self, fleet: &Rc<Fleet>) -> bool {
-        let list = self.list.borrow().clone();
-        let question = joiner::ask_before_forcing(&self.name(), u64::MAX, &list);
-        joiner::may_force(&list, &self.ask_all(fleet, question).await) == Some(true)
-    }
-
-    async fn monitor(&self, fleet: &Rc<Fleet>, owner: Owner) {
-        let (cluster, id) = (&fleet.cluster, owner.member_id);
-        cluster.start(id);
-        if cluster
-            .process(id)
-            .is_some_and(|it| it.published.borrow().leader.is_none())
+    /// Keeps the member running, and makes the calls of its survey.
+    async fn serve(&self, fleet: &Rc<Fleet>, owner: Owner) {
+        fleet.cluster.start(owner.member_id);
+        if let Some(process) = fleet.cluster.process(owner.member_id)
+            && let Some((round, urls, question)) = process.survey_round.take()
         {
-            let question = owner.ask_for_removal(&self.name(), &self.list.borrow());
-            if owner.is_removed(&self.ask_all(fleet, question).await) && self.id() == id {
-                cluster.power_off(id);
-                cluster.nodes.borrow_mut().set_state(id, NodeState::Removed);
+            for (url, answer) in self.ask_all(fleet, (question, urls)).await {
+                let answer = Some(answer.into());
+                process
+                    .inbox
+                    .push(Call::Disk(Input::Answer { round, url, answer }));
             }
         }
     }
@@ -140,12 +134,13 @@ impl Machine {
                 fleet.fail(format!("m{} does not recognize its damage", self.id()));
             }
         }
-        let new = || Joiner::new(self.name(), self.joining_id.get(), former);
+        let timeout = Duration::from_millis(fleet.cluster.world.election_ms);
+        let new = || Joiner::new((self.name(), self.joining_id.get()), former, now(), timeout);
         let question = self
             .joiner
             .borrow_mut()
             .get_or_insert_with(new)
-            .begin_round(&self.list.borrow());
+            .begin_round(now(), &self.list.borrow(), &[self.name()]);
         let responses = self.ask_all(fleet, question).await;
         let end = |it: &mut Joiner| {
             it.end_round(
@@ -192,8 +187,8 @@ impl Machine {
     async fn ask_all(
         &self,
         fleet: &Rc<Fleet>,
-        (request, urls): (JoinRequest, BTreeSet<String>),
-    ) -> Vec<JoinResponse> {
+        (request, urls): (Question, BTreeSet<String>),
+    ) -> Vec<(String, Answer)> {
         let (results, from) = (Channel::new(), self.number);
         for url in &urls {
             let (fleet, request, results) = (Rc::clone(fleet), request.clone(), results.clone());
@@ -202,6 +197,7 @@ impl Machine {
                 .iter()
                 .position(|it| it.name() == *url)
                 .expect("it is listed");
+            let url = url.clone();
             spawn_local(async move {
                 let to = &fleet.machines[if fleet.is_unlucky() {
                     fleet.draw(MACHINES)
@@ -217,7 +213,7 @@ impl Machine {
                     None
                 };
                 delay().await;
-                results.push(response);
+                results.push(response.map(|it| (url, it)));
             });
         }
         let (mut responses, deadline) = (Vec::new(), now() + Duration::from_secs(2));
@@ -227,12 +223,12 @@ impl Machine {
         responses
     }
 
-    async fn answer(&self, fleet: &Fleet, request: JoinRequest) -> Option<JoinResponse> {
+    async fn answer(&self, fleet: &Fleet, request: Question) -> Option<Answer> {
         if let Some(joiner) = &mut *self.joiner.borrow_mut() {
             return Some(joiner.answer(&request));
         }
         let (owner, response) = (self.owner.get()?, Channel::new());
-        let call = Call::Join(owner.cluster_id, request.into(), response.clone());
+        let call = Call::Question(request.into(), response.clone());
         fleet.cluster.process(owner.member_id)?.inbox.push(call);
         response
             .recv_until(Some(now() + Duration::from_secs(1)))

@@ -1,0 +1,153 @@
+//! What a process tells others about itself and its cluster, and what a member concludes from that.
+//!
+//! [`Details`] travel as protobuf beside the messages of [`join`](super::join). Release 0.2.0 neither sends nor reads them.
+
+use serde::{Deserialize, Serialize};
+
+use super::history::{Address, Fork, History, Position};
+use super::join::{JoinRequest, JoinResponse, MemberList};
+
+/// A request to the process at a peer URL.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Question {
+    /// The part that all releases understand.
+    pub request: JoinRequest,
+    /// The rest.
+    pub details: Details,
+}
+
+/// The response to a [`Question`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Answer {
+    /// The part that all releases understand.
+    pub response: JoinResponse,
+    /// The rest.
+    pub details: Details,
+}
+
+/// The additions to a request or a response since release 0.2.0.
+#[derive(Clone, PartialEq, Eq, prost::Message, Serialize, Deserialize)]
+pub struct Details {
+    /// The sender's standing, if it has usable data.
+    #[prost(message, optional, tag = "1")]
+    pub standing: Option<Standing>,
+    /// The only history that may act on the intent of this request.
+    #[prost(message, optional, tag = "2")]
+    pub addressee: Option<History>,
+    /// The sender is empty, and has not listened for long enough to have been called by an existing cluster.
+    #[prost(bool, tag = "3")]
+    pub is_listening: bool,
+    /// The sender is empty, and an existing cluster lists it.
+    #[prost(bool, tag = "4")]
+    pub is_expected: bool,
+}
+
+/// A member and its cluster, as that member knows them.
+#[derive(Clone, PartialEq, Eq, prost::Message, Serialize, Deserialize)]
+pub struct Standing {
+    /// The member, with the URLs that it advertises.
+    #[prost(message, required, tag = "1")]
+    pub member: Address,
+    /// Its history. The id is 0 while the member catches up, because its state may then be from before a fork.
+    #[prost(message, required, tag = "2")]
+    pub history: History,
+    /// The forks that have led to that history, oldest first. A question leaves them out.
+    #[prost(message, repeated, tag = "3")]
+    pub forks: Vec<Fork>,
+    /// The ids of all removed members. A question leaves them out.
+    #[prost(fixed64, repeated, tag = "4")]
+    pub removed: Vec<u64>,
+    /// The committed members.
+    #[prost(message, repeated, tag = "5")]
+    pub members: Vec<Address>,
+    /// The cluster's desired [`MemberList`], or else the member's own. It is empty without `--initial-cluster-state auto`.
+    #[prost(string, tag = "6")]
+    pub list: String,
+    /// Whether the member is in contact with a leader, so that its cluster has a quorum.
+    #[prost(bool, tag = "7")]
+    pub has_leader: bool,
+    /// Whether the member has yielded to another history.
+    #[prost(bool, tag = "8")]
+    pub has_yielded: bool,
+    /// The end of its log, if it is about to force a new cluster.
+    #[prost(message, optional, tag = "9")]
+    pub forces_from: Option<Position>,
+    /// No client write in its log or its state is later than this.
+    #[prost(message, required, tag = "10")]
+    pub last_write: Position,
+    /// The revision of its store.
+    #[prost(int64, tag = "11")]
+    pub revision: i64,
+    /// The index of its last applied entry.
+    #[prost(uint64, tag = "12")]
+    pub applied: u64,
+}
+
+impl Standing {
+    /// Whether this is the process that belongs at `url`. A stale name or a recycled IP address leads to one that advertises
+    /// other URLs.
+    pub fn is_at(&self, url: &str) -> bool {
+        self.member.peer_urls.iter().any(|it| it == url)
+    }
+
+    /// The names and peer URLs of the listed and the committed members. A member that has never started has an empty name.
+    pub fn addresses(&self) -> impl Iterator<Item = (&str, &str)> {
+        MemberList(&self.list)
+            .entries()
+            .chain(self.members.iter().flat_map(Address::entries))
+    }
+
+    /// The names and peer URLs of the members that its forks have left.
+    pub fn left_addresses(&self) -> impl Iterator<Item = (&str, &str)> {
+        let left = self.forks.iter().flat_map(|it| &it.left);
+        left.flat_map(Address::entries)
+    }
+}
+
+impl Address {
+    fn entries(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.peer_urls.iter().map(|url| (&*self.name, &**url))
+    }
+
+    /// Whether this is the member that is listed under this name and URL. An empty name matches any.
+    pub fn is(&self, (name, url): (&str, &str)) -> bool {
+        (name.is_empty() || name == self.name) && self.peer_urls.iter().any(|it| it == url)
+    }
+}
+
+/// A member of another history.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Rival {
+    /// Its name.
+    pub name: String,
+    /// Its peer URL.
+    pub url: String,
+    /// Its history.
+    pub history: History,
+}
+
+/// Why a member has stopped serving for good. The caller stores it, and passes it to each later process on the same data.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Yielded {
+    /// The member that has yielded.
+    pub member_id: u64,
+    /// The member whose answer was the evidence.
+    pub to: Rival,
+    /// Whether that side was forced to leave this one. Otherwise it has the better claim to the listed members.
+    pub by_force: bool,
+    /// Whether this member may have acknowledged writes since the two sides parted.
+    pub may_have_writes: bool,
+}
+
+/// What a member has found at the addresses that it knows. It is only for the operator.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Findings {
+    /// Set once this member has yielded.
+    pub yielded: Option<Yielded>,
+    /// The members of other histories that have answered with a leader.
+    pub serving: Vec<Rival>,
+    /// The members of other histories that have answered without one.
+    pub stopped: Vec<Rival>,
+    /// The members of other histories that have recently called, and that list this member. Their claims are unverified.
+    pub callers: Vec<Rival>,
+}

@@ -1,0 +1,414 @@
+//! The survey of a running member: it keeps asking the addresses that it knows who is there, and acts on the answers.
+//!
+//! The addresses are those on its lists, those of the members, and those that a force has left. A member that follows the same
+//! leader is in the same history, so it is not asked, and a healthy cluster sends nothing. [`crate::survey`] has the rules.
+//!
+//! Only an answer is evidence. An incoming call merely makes this member ask the caller's address sooner.
+//!
+//! A member that yields leaves raft for good and refuses all clients, but it keeps asking and answering.
+
+mod standing;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use self::standing::{own_list, standing};
+use super::context::Context;
+use super::{Member, Output};
+use crate::api::join::{Intent, JoinRequest, JoinResponse, MemberList, Verdict};
+use crate::api::standing::{Answer, Details, Findings, Question, Rival, Standing, Yielded};
+use crate::raft::metrics::RaftStatus;
+use crate::survey::{Precedence, has_majority, may_rejoin, must_yield};
+
+/// The members that a force has left may be gone for good. A cluster that has grown again asks them once in this many rounds.
+const LEFT_ROUNDS: u64 = 4;
+
+/// The rounds for which an answer or a call is remembered.
+const MEMORY_ROUNDS: u64 = 10;
+
+/// The rounds for which a starting member that may have to yield waits for answers.
+const SETTLE_ROUNDS: u64 = 2;
+
+/// The callers of other histories that are reported.
+const CALLERS_MAX: usize = 8;
+
+/// The rounds of questions, and what they have found.
+pub(super) struct Survey {
+    /// The number of the last round, and when it began. A round lasts an election timeout.
+    round: u64,
+    began: Option<Duration>,
+    /// The members of other histories by URL, each with the round in which it answered.
+    rivals: BTreeMap<String, (u64, Standing)>,
+    /// The URLs of those that have the better claim, each with the time of the first answer that showed it.
+    outranked: BTreeMap<String, Duration>,
+    /// The callers of other histories that list this member, each with the round of its call.
+    callers: Vec<(u64, Rival)>,
+    /// URLs from which another history claims to call.
+    hinted: BTreeSet<String>,
+    /// The URLs of the first round that have neither answered nor failed.
+    awaited: BTreeSet<String>,
+    yielded: Option<Yielded>,
+    findings: Arc<Findings>,
+}
+
+/// What an answer requires of the member.
+enum Action {
+    Yield(Yielded),
+    /// Give up the member id, and join the cluster with this id.
+    Retire(u64),
+    /// A member of the same history has applied the log up to this index, and has these peer URLs for the members.
+    Learn(u64, BTreeMap<u64, Vec<String>>),
+}
+
+impl Survey {
+    pub(super) fn new(cx: &Context) -> Self {
+        let stored = cx.config.survey.yielded.clone();
+        Self {
+            round: 0,
+            began: None,
+            rivals: BTreeMap::new(),
+            outranked: BTreeMap::new(),
+            callers: Vec::new(),
+            hinted: BTreeSet::new(),
+            awaited: BTreeSet::new(),
+            yielded: stored.filter(|it| it.member_id == cx.id),
+            findings: Arc::default(),
+        }
+    }
+
+    pub(super) fn has_yielded(&self) -> bool {
+        self.yielded.is_some()
+    }
+
+    /// Whether another history has this cluster's id. Its members may say that this one was removed, which is not true here.
+    fn has_found_fork(&self, cx: &Context) -> bool {
+        let mut rivals = self.rivals.values();
+        rivals.any(|(_, it)| it.history.cluster_id == cx.config.survey.cluster_id)
+    }
+
+    /// Whether this member may announce that it serves. One that may have to yield first waits for the answers, so that it
+    /// usually yields without any write of its own.
+    pub(super) fn is_settled(&self) -> bool {
+        self.outranked.is_empty() && (self.round > SETTLE_ROUNDS || self.awaited.is_empty())
+    }
+
+    /// When to wake for the next round. Heartbeats wake a member often enough, so an idle cluster needs no timer.
+    pub(super) fn deadline(&self, cx: &Context) -> Option<Duration> {
+        let has_heartbeats = cx.leader().is_some() && cx.published.committed_members.len() > 1;
+        match has_heartbeats && self.hinted.is_empty() {
+            true => None,
+            false => self.next_round(cx),
+        }
+    }
+
+    /// When the next round is due. A member that knows no other address has no rounds.
+    fn next_round(&self, cx: &Context) -> Option<Duration> {
+        let (published, interval) = (&cx.published, cx.config.election_timeout);
+        let has_addresses = published.members.len() > 1
+            || !own_list(cx).is_empty()
+            || !published.cluster.desired_list.is_empty()
+            || !published.cluster.encoded_forks.is_empty();
+        let pause = interval / if self.hinted.is_empty() { 1 } else { 8 };
+        let is_needed = has_addresses || !self.callers.is_empty() || !self.rivals.is_empty();
+        is_needed.then(|| self.began.map_or(Duration::ZERO, |at| at + pause))
+    }
+
+    /// Begins a round if one is due, and returns whether it did.
+    fn poll(&mut self, cx: &mut Context) -> bool {
+        if self.next_round(cx).is_none_or(|at| at > cx.now) {
+            return false;
+        }
+        (self.round, self.began) = (self.round + 1, Some(cx.now));
+        let (round, mut own) = (self.round, standing(cx, self.has_yielded()));
+        let is_recent = |asked: u64| asked + MEMORY_ROUNDS > round;
+        let known = BTreeSet::from_iter(addresses(cx, &own).map(|it| it.1));
+        self.rivals
+            .retain(|url, (asked, _)| is_recent(*asked) && known.contains(&**url));
+        self.outranked
+            .retain(|url, _| self.rivals.contains_key(url));
+        self.callers.retain(|(called, _)| is_recent(*called));
+        let urls = self.urls_to_ask(cx, &own);
+        self.hinted.clear();
+        if round == 1 && !has_majority(&own) {
+            self.awaited.clone_from(&urls);
+        }
+        if !urls.is_empty() {
+            (own.forks, own.removed) = (Vec::new(), Vec::new());
+            let question = question(own).into();
+            cx.output(Output::Ask {
+                round,
+                urls,
+                question,
+            });
+        }
+        self.report(cx);
+        true
+    }
+
+    fn urls_to_ask(&self, cx: &Context, own: &Standing) -> BTreeSet<String> {
+        // A follower relies on its leader to ask the members that do not follow it.
+        let active = cx.is_leader().then(|| cx.followers().active);
+        let follows = |id| own.has_leader && active.as_ref().is_none_or(|it| it.contains(&id));
+        let following = own.members.iter().filter(|it| follows(it.id));
+        let following = BTreeSet::from_iter(following.flat_map(|it| &it.peer_urls).map(|it| &**it));
+        let asks_left = own.members.len() == 1 || self.round % LEFT_ROUNDS == 1;
+        let is_due = |url: &&str| {
+            self.hinted.contains(*url)
+                || self.rivals.contains_key(*url)
+                || !following.contains(url) && (asks_left || listed(cx, own).any(|it| it.1 == *url))
+        };
+        let urls = addresses(cx, own).map(|it| it.1).filter(is_due);
+        urls.map(str::to_owned).collect()
+    }
+
+    /// Takes note of a caller from another history.
+    fn handle_call(&mut self, cx: &Context, caller: &Standing) {
+        let own = standing(cx, self.has_yielded());
+        if !own.history.differs_from(caller.history) {
+            return;
+        }
+        let mut is_known = false;
+        for (_, url) in addresses(cx, &own).filter(|it| caller.member.is(*it)) {
+            is_known = true;
+            if !self.rivals.contains_key(url) {
+                self.hinted.insert(url.to_owned());
+            }
+        }
+        let lists_this_member = caller.addresses().any(|it| own.member.is(it));
+        if let Some(url) = caller.member.peer_urls.first()
+            && lists_this_member
+            && !is_known
+        {
+            self.callers.retain(|(_, it)| it.url != *url);
+            if self.callers.len() < CALLERS_MAX {
+                self.callers.push((self.round, rival(url, caller)));
+                self.callers
+                    .sort_by(|one, other| one.1.url.cmp(&other.1.url));
+            }
+        }
+    }
+
+    /// Judges the answer from `url` to the question of `round`. `None` stands for a call that has failed.
+    fn handle_answer(
+        &mut self,
+        cx: &Context,
+        (round, url): (u64, String),
+        answer: Option<Answer>,
+    ) -> Option<Action> {
+        if self.rivals.get(&url).is_some_and(|it| it.0 > round) {
+            return None;
+        }
+        self.rivals.remove(&url);
+        let was_awaited = self.awaited.remove(&url);
+        let Answer { response, details } = answer?;
+        let JoinResponse::Member(cluster, verdict) = response else {
+            return None;
+        };
+        let own = standing(cx, self.has_yielded());
+        // The peers in its own log cannot tell a member of its removal, if all of them were replaced while it was down.
+        let retires = verdict == Verdict::Removed && !own.has_leader && !own_list(cx).is_empty();
+        let Some(other) = details.standing else {
+            // Release 0.2.0 names no history.
+            let is_removed = retires && !own.has_yielded && cluster.id == own.history.cluster_id;
+            return is_removed.then_some(Action::Retire(cluster.id));
+        };
+        if !addresses(cx, &own).any(|it| it.1 == url && other.member.is(it)) {
+            return None;
+        }
+        if !own.history.differs_from(other.history) {
+            return match verdict {
+                _ if own.has_yielded || other.has_yielded || other.history.id == 0 => None,
+                Verdict::Removed => retires.then_some(Action::Retire(cluster.id)),
+                _ => Some(Action::Learn(other.applied, cluster.members)),
+            };
+        }
+        // The machine of a member that a force has left may since have gone to any other cluster.
+        let is_related = own.history.cluster_id == other.history.cluster_id;
+        if !is_related && listed(cx, &own).all(|it| it.1 != url) {
+            return None;
+        }
+        let action = self.judge(cx, &own, (&url, &other));
+        // One of the two will yield as soon as the other has a leader.
+        self.awaited.extend(was_awaited.then(|| url.clone()));
+        self.rivals.insert(url, (round, other));
+        action
+    }
+
+    fn judge(
+        &mut self,
+        cx: &Context,
+        own: &Standing,
+        (url, other): (&str, &Standing),
+    ) -> Option<Action> {
+        let since = self.outranked.remove(url).unwrap_or(cx.now);
+        if own.has_yielded {
+            let is_listed = other.addresses().any(|it| own.member.is(it));
+            let is_open = is_listed && other.has_leader && !own_list(cx).is_empty();
+            let rejoins = is_open && may_rejoin(own, other);
+            return rejoins.then_some(Action::Retire(other.history.cluster_id));
+        }
+        // A member that is catching up knows neither the members nor the list of its own cluster.
+        let is_member = own.members.iter().any(|it| it.id == cx.id);
+        let precedence = must_yield(own, other).filter(|_| is_member)?;
+        // Forces and claims can form a cycle among three histories. So the other side first gets the time to yield to a force.
+        if precedence == Precedence::Majority && cx.now < since + cx.config.election_timeout * 3 / 2
+        {
+            self.outranked.insert(url.to_owned(), since);
+            return None;
+        }
+        Some(Action::Yield(Yielded {
+            member_id: cx.id,
+            to: rival(url, other),
+            by_force: precedence == Precedence::Force,
+            // Only the data of a restore or a conversion have the term 0.
+            may_have_writes: own.last_write.term > 0 && !may_rejoin(own, other),
+        }))
+    }
+
+    fn report(&mut self, cx: &mut Context) {
+        let rivals = |has_leader| {
+            let found = self.rivals.iter();
+            let found = found.filter(|(_, (_, it))| it.has_leader == has_leader);
+            found.map(|(url, (_, it))| rival(url, it)).collect()
+        };
+        let findings = Findings {
+            yielded: self.yielded.clone(),
+            serving: rivals(true),
+            stopped: rivals(false),
+            callers: self.callers.iter().map(|it| it.1.clone()).collect(),
+        };
+        if findings != *self.findings {
+            self.findings = findings.into();
+            cx.output(Output::Findings(Arc::clone(&self.findings)));
+        }
+    }
+}
+
+impl Member {
+    /// Answers another process. Afterwards, pass the question as [`Input::Question`](super::Input::Question).
+    pub fn answer(&self, question: &Question) -> Answer {
+        Answer {
+            response: self.reconciler.response(&self.cx, &question.request),
+            details: Details {
+                standing: Some(standing(&self.cx, self.survey.has_yielded())),
+                ..Details::default()
+            },
+        }
+    }
+
+    pub(super) fn handle_question(&mut self, Question { request, details }: Question) {
+        if let Some(caller) = &details.standing {
+            self.survey.handle_call(&self.cx, caller);
+        }
+        let is_for_others = |it| standing(&self.cx, false).history.differs_from(it);
+        if !self.is_stopped
+            && !details.addressee.is_some_and(is_for_others)
+            && let Some(change) = self.reconciler.handle_request(&self.cx, request)
+        {
+            self.membership_changes.reconcile(&self.cx, change);
+        }
+    }
+
+    pub(super) fn handle_answer(&mut self, call: (u64, String), answer: Option<Box<Answer>>) {
+        match self
+            .survey
+            .handle_answer(&self.cx, call, answer.map(|it| *it))
+        {
+            Some(Action::Yield(yielded)) => self.withdraw(yielded),
+            Some(Action::Retire(cluster_id)) => return self.stop(Output::Retired { cluster_id }),
+            Some(Action::Learn(applied, urls)) => {
+                self.member_discovery.handle_urls(&self.cx, applied, urls);
+            }
+            None => {}
+        }
+        self.survey.report(&mut self.cx);
+    }
+
+    /// Begins a round if one is due. A corrupt member retires only then, so that it can first hand over its leadership.
+    pub(super) fn poll_survey(&mut self) {
+        let is_due =
+            (!self.is_stopped || self.survey.has_yielded()) && self.survey.poll(&mut self.cx);
+        if is_due && !self.is_stopped && self.corruption_check.is_confirmed() {
+            self.retire_if_managed();
+        }
+    }
+
+    pub(super) fn stop_if_removed(&mut self, is_raft_leader: bool) {
+        let has_found_fork = || self.survey.has_found_fork(&self.cx);
+        if !self.is_stopped
+            && self
+                .member_discovery
+                .is_removed(&self.cx, is_raft_leader, has_found_fork)
+            && !self.retire_if_managed()
+        {
+            self.stop(Output::Removed);
+        }
+    }
+
+    /// Returns whether this member is in the state `auto`, and so will rejoin its cluster under a new id.
+    fn retire_if_managed(&mut self) -> bool {
+        let (is_managed, cluster_id) = (
+            !own_list(&self.cx).is_empty(),
+            self.cx.config.survey.cluster_id,
+        );
+        if is_managed {
+            self.stop(Output::Retired { cluster_id });
+        }
+        is_managed
+    }
+
+    /// Returns whether an earlier process has yielded on these data. This one then never enters raft.
+    pub(super) fn stay_withdrawn(&mut self) -> bool {
+        if let Some(yielded) = self.survey.yielded.clone() {
+            self.cx.executor.run_until_idle(self.cx.now);
+            self.withdraw(yielded);
+        }
+        self.survey.has_yielded()
+    }
+
+    /// Leaves raft, and shows clients that this member no longer serves.
+    fn withdraw(&mut self, yielded: Yielded) {
+        self.survey.yielded = Some(yielded.clone());
+        self.stop(Output::Yielded(yielded.into()));
+        let status = {
+            let applied = &self.cx.state_machine.borrow().membership;
+            RaftStatus::at(&self.cx.raft, applied, self.cx.now, Duration::ZERO)
+        };
+        self.publish(&status, None);
+    }
+}
+
+/// The names and peer URLs of all other members that this one knows of.
+fn addresses<'a>(cx: &'a Context, own: &'a Standing) -> impl Iterator<Item = (&'a str, &'a str)> {
+    let all = listed(cx, own).chain(own.left_addresses());
+    all.filter(|it| !own.is_at(it.1))
+}
+
+/// The names and peer URLs on this member's lists and in its membership.
+fn listed<'a>(cx: &'a Context, own: &'a Standing) -> impl Iterator<Item = (&'a str, &'a str)> {
+    own.addresses().chain(MemberList(own_list(cx)).entries())
+}
+
+fn question(own: Standing) -> Question {
+    let request = JoinRequest {
+        name: own.member.name.clone(),
+        peer_urls: own.member.peer_urls.clone(),
+        id: own.member.id,
+        intent: Intent::Ask,
+        obstacle: None,
+    };
+    let details = Details {
+        standing: Some(own),
+        ..Details::default()
+    };
+    Question { request, details }
+}
+
+fn rival(url: &str, standing: &Standing) -> Rival {
+    Rival {
+        name: standing.member.name.clone(),
+        url: url.to_owned(),
+        history: standing.history,
+    }
+}

@@ -1,0 +1,50 @@
+//! Describes a running member to others.
+
+use crate::api::history::{Address, History};
+use crate::api::standing::Standing;
+use crate::member::context::Context;
+use crate::raft::lineage;
+
+/// The member's own [`MemberList`](crate::api::join::MemberList). It is empty without `--initial-cluster-state auto`.
+pub(super) fn own_list(cx: &Context) -> &str {
+    let attributes = cx.config.attributes.as_ref();
+    attributes.map_or("", |it| &it.member_list)
+}
+
+pub(super) fn standing(cx: &Context, has_yielded: bool) -> Standing {
+    let (data, published) = (cx.state_machine.borrow(), &cx.published);
+    let cluster = data.state.cluster();
+    let tail = lineage::unapplied(&cx.log, &data);
+    // A new member replays the log from before any fork, up to its own addition.
+    let is_current = data.membership.membership().get_node(&cx.id).is_some() && !tail.has_fork;
+    let name = cx.config.attributes.as_ref().map_or("", |it| &it.name);
+    let members = published.committed_members.iter().map(|it| Address {
+        id: it.id,
+        name: it.name.clone(),
+        peer_urls: it.peer_urls.clone(),
+    });
+    Standing {
+        member: Address {
+            id: cx.id,
+            name: name.to_owned(),
+            peer_urls: cx.config.survey.peer_urls.clone(),
+        },
+        history: History {
+            cluster_id: cx.config.survey.cluster_id,
+            id: if is_current { cluster.history_id } else { 0 },
+        },
+        forks: cluster.forks(),
+        removed: data.state.removed().iter().copied().collect(),
+        members: members.collect(),
+        list: match &*cluster.desired_list {
+            "" => own_list(cx).to_owned(),
+            desired => desired.to_owned(),
+        },
+        has_leader: published.leader.is_some(),
+        has_yielded,
+        forces_from: None,
+        last_write: tail.last_write,
+        revision: data.state.kv().revision(),
+        applied: published.applied,
+    }
+}

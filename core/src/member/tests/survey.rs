@@ -1,0 +1,71 @@
+//! When a running member asks, and when it yields. `survey/tests.rs` has the rules themselves.
+
+use super::*;
+use crate::api::join::{Intent, JoinRequest};
+use crate::api::standing::{Answer, Details, Question};
+
+/// Returns member 1 after a force, and the answer of another forced member that has a higher revision.
+fn outranked() -> (Cluster, Answer) {
+    let mut cluster = Cluster::new(3);
+    cluster.pass(Duration::from_secs(5));
+    cluster.disks.get_mut(&1).expect("a disk").force(1);
+    cluster.members.clear();
+    let mut alone = settings(1, 3, 9);
+    alone.survey.peer_urls = alone.initial_members[&1].clone();
+    alone.initial_members.clear();
+    cluster.start_with(alone);
+    cluster.pass(Duration::from_secs(1));
+    let request = JoinRequest {
+        name: String::new(),
+        peer_urls: Vec::new(),
+        id: 2,
+        intent: Intent::Ask,
+        obstacle: None,
+    };
+    let details = Details::default();
+    let mut answer = cluster.members[&1].answer(&Question { request, details });
+    let other = answer.details.standing.as_mut().expect("a standing");
+    std::mem::swap(&mut other.member, &mut other.forks[0].left[0]);
+    other.members = vec![other.member.clone()];
+    other.history.id += 1;
+    other.revision += 1;
+    (cluster, answer)
+}
+
+/// Gives member 1 this answer after a second, and returns whether it has then yielded.
+fn yields_to(cluster: &mut Cluster, answer: &Answer) -> bool {
+    cluster.pass(Duration::from_secs(1));
+    let other = answer.details.standing.as_ref().expect("a standing");
+    let input = Input::Answer {
+        round: cluster.now.as_secs(),
+        url: other.member.peer_urls[0].clone(),
+        answer: Some(answer.clone().into()),
+    };
+    let member = cluster.members.get_mut(&1).expect("it runs");
+    member.handle(cluster.now, input);
+    member.published().has_yielded
+}
+
+#[test]
+fn a_member_yields_only_to_a_claim_that_lasts() {
+    for rival_yields in [false, true] {
+        let (mut cluster, mut answer) = outranked();
+        assert!(!yields_to(&mut cluster, &answer));
+        assert!(!yields_to(&mut cluster, &answer));
+        let rival = answer.details.standing.as_mut().expect("a standing");
+        rival.has_yielded = rival_yields;
+        assert_eq!(yields_to(&mut cluster, &answer), !rival_yields);
+    }
+}
+
+#[test]
+fn a_forced_member_never_stops_asking_those_that_it_has_left() {
+    let (mut cluster, _) = outranked();
+    for _ in 0..100 {
+        cluster.now += Duration::from_secs(1);
+        let member = cluster.members.get_mut(&1).expect("it runs");
+        member.handle(cluster.now, Input::Tick);
+        let outputs = Vec::from_iter(std::iter::from_fn(|| member.poll_output()));
+        assert!(outputs.iter().any(|it| matches!(it, Output::Ask { .. })));
+    }
+}

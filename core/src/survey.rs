@@ -1,0 +1,129 @@
+//! The rules that keep the listed members in one cluster. `docs/internals/survey.md` has the table of answers and actions.
+//!
+//! Every process asks the addresses that it knows who is there. A process without data does so through [`joiner`], one that
+//! is about to be forced through [`forcer`], and a running member through `member/survey.rs`. All of them judge the answers
+//! with the functions here, which compare two [`Standing`]s and depend on nothing else.
+
+pub mod forcer;
+pub mod joiner;
+
+use std::cmp::Ordering;
+
+use crate::api::history::{Fork, Position};
+use crate::api::join::MemberList;
+use crate::api::standing::Standing;
+
+/// Why one history must give way to another.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Precedence {
+    /// An operator has forced the other one to leave it.
+    Force,
+    /// The other one has a quorum, and the better claim to the listed members.
+    Majority,
+}
+
+/// Whether `own` must yield to `other`, whose answer came from an address that `own` knows. Two standings never yield to each
+/// other. If neither yields, no winner can be named safely.
+pub fn must_yield(own: &Standing, other: &Standing) -> Option<Precedence> {
+    if !own.history.differs_from(other.history) || other.has_yielded {
+        return None;
+    }
+    if has_left(other, own) {
+        return Some(Precedence::Force);
+    }
+    // A member that is catching up describes its cluster as it once was.
+    let is_serving = other.has_leader && other.history.id != 0;
+    let loses = is_serving && !has_left(own, other) && has_weaker_claim(own, other);
+    loses.then_some(Precedence::Majority)
+}
+
+/// Whether `own` can give up its data and join `winner`, without losing a write that was acknowledged after the two parted.
+pub fn may_rejoin(own: &Standing, winner: &Standing) -> bool {
+    let write = own.last_write;
+    // A member that was itself forced may have made its last write in an earlier history.
+    let later_fork = own.forks.iter().find(|it| it.index >= write.index);
+    let written_in = later_fork.map_or(own.history.id, |it| it.parent);
+    let mut forks = winner.forks.iter();
+    let is_covered = own.history.cluster_id == winner.history.cluster_id
+        && forks.any(|it| it.parent == written_in && it.covers(write));
+    // Restored or converted data count as writes, because nothing proves that the winner has them.
+    is_covered || write == Position::default()
+}
+
+/// Whether the members of a cluster are a majority of its list. A cluster without a list always is.
+pub fn has_majority(cluster: &Standing) -> bool {
+    cluster.list.is_empty() || is_majority_of(cluster, MemberList(&cluster.list))
+}
+
+fn is_majority_of(cluster: &Standing, list: MemberList<'_>) -> bool {
+    let is_member = |name: &&str| {
+        let has_url = |urls: &[String]| list.urls_of(name).iter().any(|it| urls.contains(it));
+        let mut members = cluster.members.iter();
+        members.any(|it| it.name == *name || has_url(&it.peer_urls))
+    };
+    let names = list.names();
+    2 * names.iter().copied().filter(is_member).count() > names.len()
+}
+
+/// Whether an operator has forced `forced` to leave the history of `old`.
+///
+/// A cluster that has gone on without the forced member, and no longer lists it, ignores the force. That member is a retired
+/// machine, which may have been started only to read its data.
+fn has_left(forced: &Standing, old: &Standing) -> bool {
+    let is_related = forced.history.cluster_id == old.history.cluster_id;
+    let is_listed = || {
+        let mut addresses = old.addresses();
+        addresses.any(|address| forced.members.iter().any(|it| it.is(address)))
+    };
+    let has_gone_on = |fork: &Fork| match fork.overrides == old.history.id {
+        true => Some(old.members.len() > 1),
+        false if is_related && fork.parent == old.history.id => {
+            Some(old.removed.contains(&fork.member_id))
+        }
+        false => None,
+    };
+    let mut forks = forced.forks.iter().filter_map(has_gone_on);
+    old.history.id != 0 && forks.any(|has_gone_on| !has_gone_on || is_listed())
+}
+
+fn has_weaker_claim(own: &Standing, other: &Standing) -> bool {
+    let mut addresses = other.addresses().chain(other.left_addresses());
+    if !addresses.any(|it| own.member.is(it)) {
+        // That cluster has never heard of this member. It may have been bootstrapped by mistake on the machines to which this
+        // one is growing or moving.
+        let list = MemberList(&own.list);
+        return !has_majority(own)
+            && list.names().contains(&*own.member.name)
+            && is_majority_of(other, list)
+            && own.revision <= other.revision;
+    }
+    match (has_majority(own), has_majority(other)) {
+        (false, true) => true,
+        (false, false) => rank(own, other).is_lt(),
+        (true, true) => is_forced_relative(own, other) && rank(own, other).is_lt(),
+        (true, false) => false,
+    }
+}
+
+/// Whether `own` was forced out of a history that `other` is in, or was also forced out of.
+fn is_forced_relative(own: &Standing, other: &Standing) -> bool {
+    let theirs = other.forks.iter().map(|it| it.parent);
+    let mut theirs = theirs.chain([other.history.id]);
+    own.history.cluster_id == other.history.cluster_id
+        && theirs.any(|id| own.forks.iter().any(|it| it.parent == id))
+}
+
+/// Breaks a tie between two clusters with equal claims.
+///
+/// Each side compares its present state with an older answer of the other, so both would yield if a criterion could fall. A
+/// revision never falls on one member, but a follower's may be behind that of its leader.
+fn rank(one: &Standing, other: &Standing) -> Ordering {
+    let key = |it: &Standing| {
+        let revision = (it.members.len() == 1).then_some(it.revision);
+        (it.members.len(), revision, it.history)
+    };
+    key(one).cmp(&key(other))
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,371 @@
+//! Decides whether a process without usable data bootstraps a cluster, joins one, or waits.
+//!
+//! The process asks all listed members in rounds. A missing response only ever makes it wait.
+//!
+//! The member with the first name bootstraps the cluster, and the others then find their ids in its membership. Every empty
+//! data directory draws a new id, so a member that has lost its disk is never mistaken for one that has yet to start.
+//!
+//! One round of empty members proves nothing, because data can move from a member that has not answered yet to one that
+//! has. A second round with the same ids proves that all were empty at one moment. A member that answers the second round
+//! also discards the responses that are on their way to it, since they may come from a cluster that existed before then.
+//!
+//! A cluster that is moving to these machines is on none of their lists. It calls them, so they listen before they bootstrap.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use super::{is_majority_of, must_yield};
+use crate::api::history::History;
+use crate::api::join::{
+    ClusterDescription, Intent, JoinRequest, JoinResponse, MemberList, Obstacle, Verdict,
+};
+use crate::api::standing::{Answer, Details, Question, Standing};
+
+/// The election timeouts for which an empty process listens. A member calls once in each.
+const LISTEN_TIMEOUTS: u32 = 2;
+
+/// The URLs of callers that are kept. No real cluster has so many.
+const CALLERS_MAX: usize = 32;
+
+/// The member to which a data directory belongs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Owner {
+    /// The id of the only cluster that may take its place.
+    pub cluster_id: u64,
+    /// Its member id.
+    pub member_id: u64,
+}
+
+/// The result of a round.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Decision {
+    /// Begin another round after a pause.
+    Wait(Obstacle),
+    /// Begin another round soon.
+    Continue,
+    /// The id was added and removed again. Start over with a new one.
+    DrawNewId,
+    /// Stop answering, move any old data aside, durably record this cluster, and start the member.
+    Start(ClusterDescription),
+}
+
+/// A process that is not a member yet.
+pub struct Joiner {
+    name: String,
+    id: u64,
+    former: Option<Owner>,
+    list: String,
+    /// This process's URLs in the list. There are none if it is not listed, or is listed at another address.
+    own_urls: Vec<String>,
+    may_bootstrap: bool,
+    intent: Intent,
+    /// The history that the intent is meant for.
+    addressee: Option<History>,
+    /// The members that the last round would have bootstrapped.
+    proposed: BTreeMap<u64, Vec<String>>,
+    /// The peer URLs of the cluster's members. A stale list may lack the leader.
+    discovered: BTreeSet<String>,
+    /// The peer URLs of the members that have called and list this process, until they answer that they no longer do.
+    callers: BTreeSet<String>,
+    /// Until when this process listens for such calls.
+    listens_until: Option<Duration>,
+    is_round_void: bool,
+}
+
+/// The answer of a member.
+struct Candidate<'a> {
+    cluster: &'a ClusterDescription,
+    verdict: Verdict,
+    history: History,
+    /// It is `None` unless the member belongs at the URL that was asked, and its release sends a standing.
+    standing: Option<&'a Standing>,
+}
+
+impl Joiner {
+    /// `id` must be random, and must be stored in the data directory until the member has started. `former` owns
+    /// the data that this process has but cannot use, because they are damaged or their member has retired. The process must
+    /// answer calls from `now` on.
+    pub fn new(
+        (name, id): (String, u64),
+        former: Option<Owner>,
+        now: Duration,
+        election_timeout: Duration,
+    ) -> Self {
+        Self {
+            name,
+            id,
+            former,
+            list: String::new(),
+            own_urls: Vec::new(),
+            may_bootstrap: false,
+            intent: Intent::Ask,
+            addressee: None,
+            proposed: BTreeMap::new(),
+            discovered: BTreeSet::new(),
+            callers: BTreeSet::new(),
+            listens_until: Some(now + LISTEN_TIMEOUTS * election_timeout),
+            is_round_void: false,
+        }
+    }
+
+    /// Begins a round with the current [`MemberList`], and the peer URLs that this process advertises. Returns the question,
+    /// and the peer URLs to send it to.
+    pub fn begin_round(
+        &mut self,
+        now: Duration,
+        list: &str,
+        advertised: &[String],
+    ) -> (Question, BTreeSet<String>) {
+        list.clone_into(&mut self.list);
+        self.own_urls = MemberList(list).urls_of(&self.name);
+        // A copy with the list of its original must not ask to replace that.
+        if !self.own_urls.iter().any(|it| advertised.contains(it)) {
+            self.own_urls.clear();
+        }
+        self.is_round_void = false;
+        self.listens_until.take_if(|at| *at <= now);
+        let request = JoinRequest {
+            name: self.name.clone(),
+            peer_urls: self.own_urls.clone(),
+            id: self.id,
+            intent: self.intent,
+            obstacle: None,
+        };
+        let mut urls = &self.discovered | &self.callers;
+        urls.extend(MemberList(list).entries().map(|(_, url)| url.to_owned()));
+        urls.retain(|it| !request.peer_urls.is_empty() && !request.peer_urls.contains(it));
+        let details = Details {
+            addressee: self.addressee,
+            ..Details::default()
+        };
+        (Question { request, details }, urls)
+    }
+
+    /// Answers another process.
+    pub fn answer(&mut self, question: &Question) -> Answer {
+        let caller = question.details.standing.as_ref();
+        if let Some(caller) = caller.filter(|it| self.is_listed_by(it)) {
+            let room = CALLERS_MAX.saturating_sub(self.callers.len());
+            let urls = caller.member.peer_urls.iter();
+            let urls = urls.filter(|it| !self.own_urls.contains(it)).take(room);
+            self.callers.extend(urls.cloned());
+        }
+        let details = Details {
+            is_listening: self.listens_until.is_some(),
+            is_expected: !self.callers.is_empty(),
+            ..Details::default()
+        };
+        if self.former.is_some() {
+            let response = JoinResponse::HasOldData(self.name.clone());
+            return Answer { response, details };
+        }
+        self.is_round_void |= question.request.intent == Intent::Bootstrap;
+        let response = JoinResponse::Empty {
+            name: self.name.clone(),
+            id: self.id,
+            list: self.list.clone(),
+            may_bootstrap: self.may_bootstrap && !details.is_listening && !details.is_expected,
+        };
+        Answer { response, details }
+    }
+
+    /// Whether backups could be all that prevents a bootstrap, so that the caller must look for them.
+    pub fn needs_backup_check(&self, answers: &[(String, Answer)]) -> bool {
+        self.empty_members(answers).is_ok() && !self.is_anybody_listening(answers)
+    }
+
+    /// Ends the round with the answers that have arrived, by URL. `may_bootstrap` says that the caller has just found no
+    /// backups.
+    pub fn end_round(&mut self, answers: &[(String, Answer)], may_bootstrap: bool) -> Decision {
+        let proposed = std::mem::take(&mut self.proposed);
+        (self.intent, self.addressee) = (Intent::Ask, None);
+        if self.is_round_void {
+            return Decision::Continue;
+        }
+        self.may_bootstrap = may_bootstrap;
+        let decision = match self.choose(answers) {
+            Ok(Some(candidate)) => Ok(self.join(&candidate)),
+            Ok(None) => self.bootstrap(answers, &proposed),
+            Err(obstacle) => Err(obstacle),
+        };
+        for (url, answer) in answers {
+            // A process that is about to be forced does not say which members it has.
+            let lists = |it: &Standing| self.is_listed_by(it) || it.forces_from.is_some();
+            if !answer.details.standing.as_ref().is_some_and(lists) {
+                self.callers.remove(url);
+            }
+        }
+        decision.unwrap_or_else(Decision::Wait)
+    }
+
+    fn is_listed_by(&self, cluster: &Standing) -> bool {
+        let mut addresses = cluster.addresses();
+        addresses.any(|(name, url)| {
+            (name.is_empty() || name == self.name) && self.own_urls.iter().any(|it| it == url)
+        })
+    }
+
+    /// Whether the member at this URL may be joined. One that is known only because it has called needs the same list.
+    fn is_trusted(&self, url: &str, answer: &Answer) -> bool {
+        let standing = answer.details.standing.as_ref();
+        MemberList(&self.list).entries().any(|it| it.1 == url)
+            || self.discovered.contains(url)
+            || standing.is_some_and(|it| it.is_at(url) && it.list == self.list)
+    }
+
+    /// The most useful answer from the one cluster that this process may join, or `None` if no member has answered.
+    fn choose<'a>(
+        &self,
+        answers: &'a [(String, Answer)],
+    ) -> Result<Option<Candidate<'a>>, Obstacle> {
+        let trusted = answers.iter().filter(|(url, it)| self.is_trusted(url, it));
+        let mut candidates = Vec::from_iter(trusted.filter_map(|(url, answer)| {
+            let JoinResponse::Member(cluster, verdict) = &answer.response else {
+                return None;
+            };
+            let standing = answer.details.standing.as_ref();
+            (!standing.is_some_and(|it| it.has_yielded)).then(|| Candidate {
+                cluster,
+                verdict: self.check_owner(cluster, *verdict),
+                history: History {
+                    cluster_id: cluster.id,
+                    id: standing.map_or(0, |it| it.history.id),
+                },
+                standing: standing.filter(|it| it.is_at(url)),
+            })
+        }));
+        let all = Vec::from_iter(candidates.iter().filter_map(|it| it.standing));
+        let is_beaten = |one: &Standing| all.iter().any(|other| must_yield(one, other).is_some());
+        candidates.retain(|it| !it.standing.is_some_and(is_beaten));
+        if let Some(winner) = self.winner(&candidates)? {
+            candidates.retain(|it| !it.history.differs_from(winner));
+        }
+        Ok(candidates.into_iter().min_by_key(|it| it.verdict))
+    }
+
+    /// The one history that has a leader and lists this process, if there is one.
+    fn winner(&self, unbeaten: &[Candidate<'_>]) -> Result<Option<History>, Obstacle> {
+        let standings = unbeaten.iter().filter_map(|it| it.standing);
+        let listing = standings.filter(|it| self.is_listed_by(it));
+        let serving = listing.clone().filter(|it| it.has_leader);
+        let Some(winner) = serving.map(|it| it.history).max() else {
+            return Ok(None);
+        };
+        let mut others = listing.filter(|it| it.history.differs_from(winner));
+        // A majority that is only between two leaders is about to win.
+        let together = Standing {
+            members: others.clone().map(|it| it.member.clone()).collect(),
+            ..Standing::default()
+        };
+        match is_majority_of(&together, MemberList(&self.list)) || others.any(|it| it.has_leader) {
+            true => Err(Obstacle::SeveralClusters),
+            false => Ok(Some(winner)),
+        }
+    }
+
+    /// Old data may be given up only after their own cluster has removed their member.
+    fn check_owner(&self, cluster: &ClusterDescription, verdict: Verdict) -> Verdict {
+        let is_foreign = |former: Owner| {
+            former.cluster_id != cluster.id
+                || matches!(verdict, Verdict::Added | Verdict::MayAdd)
+                    && cluster.members.contains_key(&former.member_id)
+        };
+        match self.former.is_some_and(is_foreign) {
+            true => Verdict::Wait(Obstacle::ForeignData),
+            false => verdict,
+        }
+    }
+
+    fn join(&mut self, candidate: &Candidate<'_>) -> Decision {
+        let cluster = candidate.cluster;
+        self.discovered = cluster.members.values().flatten().cloned().collect();
+        self.intent = match candidate.verdict {
+            Verdict::Removed => return Decision::DrawNewId,
+            Verdict::Added => return Decision::Start(cluster.clone()),
+            Verdict::Wait(obstacle) => return Decision::Wait(obstacle),
+            Verdict::MayReplace(id) => Intent::Replace(id),
+            Verdict::MayAdd => Intent::Add,
+        };
+        self.addressee = Some(candidate.history);
+        Decision::Continue
+    }
+
+    fn bootstrap(
+        &mut self,
+        answers: &[(String, Answer)],
+        proposed: &BTreeMap<u64, Vec<String>>,
+    ) -> Result<Decision, Obstacle> {
+        let members = self.empty_members(answers)?;
+        if self.is_anybody_listening(answers) {
+            return Ok(Decision::Continue);
+        }
+        let objects = |(_, it): &(String, Answer)| {
+            matches!(
+                it.response,
+                JoinResponse::Empty {
+                    may_bootstrap: false,
+                    ..
+                }
+            )
+        };
+        if !self.may_bootstrap || answers.iter().any(objects) {
+            return Err(Obstacle::Backups);
+        }
+        if members == *proposed {
+            // The member ids are random, and so is this.
+            let id = members
+                .keys()
+                .fold(0_u64, |all, it| (all ^ it).rotate_left(17));
+            return Ok(Decision::Start(ClusterDescription {
+                id,
+                members,
+                is_initial: true,
+            }));
+        }
+        if MemberList(&self.list).names().first() == Some(&self.name.as_str()) {
+            (self.proposed, self.intent) = (members, Intent::Bootstrap);
+        }
+        Ok(Decision::Continue)
+    }
+
+    fn is_anybody_listening(&self, answers: &[(String, Answer)]) -> bool {
+        self.listens_until.is_some() || answers.iter().any(|it| it.1.details.is_listening)
+    }
+
+    /// The ids and peer URLs of the listed members, if all of them are empty and have the same list.
+    fn empty_members(
+        &self,
+        answers: &[(String, Answer)],
+    ) -> Result<BTreeMap<u64, Vec<String>>, Obstacle> {
+        let own_list = MemberList(&self.list);
+        if self.own_urls.is_empty() {
+            return Err(Obstacle::Unlisted);
+        }
+        let trusted = answers.iter().filter(|(url, it)| self.is_trusted(url, it));
+        let responses = Vec::from_iter(trusted.map(|it| &it.1.response));
+        let is_empty = |it: &&JoinResponse| matches!(it, JoinResponse::Empty { .. });
+        if self.former.is_some() || !responses.iter().all(is_empty) {
+            return Err(Obstacle::NoQuorum);
+        }
+        // A stale DNS record can lead to another member, so responses count by the name in them.
+        let mut ids = BTreeMap::from([(self.name.as_str(), self.id)]);
+        for response in responses {
+            if let JoinResponse::Empty { name, id, list, .. } = response {
+                if *list != self.list {
+                    return Err(Obstacle::ListsDiffer);
+                }
+                ids.entry(name).or_insert(*id);
+            }
+        }
+        let member = |name| Some((*ids.get(name)?, own_list.urls_of(name)));
+        let members: Option<_> = own_list.names().into_iter().map(member).collect();
+        let members = members.ok_or(Obstacle::MemberIsSilent)?;
+        match !self.callers.is_empty() || answers.iter().any(|it| it.1.details.is_expected) {
+            true => Err(Obstacle::Expected),
+            false => Ok(members),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,231 @@
+//! The interleavings of a bootstrap that are too rare for the simulator.
+
+use super::*;
+use crate::survey::tests::{forced, standing};
+
+const LIST: &str = "a=A,b=B,c=C";
+
+fn empty(name: &str, id: u64) -> JoinResponse {
+    JoinResponse::Empty {
+        name: name.into(),
+        id,
+        list: LIST.into(),
+        may_bootstrap: true,
+    }
+}
+
+fn added(cluster_id: u64, ids: &[u64]) -> JoinResponse {
+    let members = ids.iter().map(|id| (*id, Vec::new())).collect();
+    JoinResponse::Member(
+        ClusterDescription {
+            id: cluster_id,
+            members,
+            is_initial: false,
+        },
+        Verdict::Added,
+    )
+}
+
+/// A time at which a joiner has finished listening.
+const LATE: Duration = Duration::from_secs(2);
+
+fn joiner(name: &str, id: u64, former: Option<Owner>) -> Joiner {
+    Joiner::new(
+        (name.into(), id),
+        former,
+        Duration::ZERO,
+        Duration::from_secs(1),
+    )
+}
+
+/// The answers of release 0.2.0 at the URLs B and C.
+fn answers(responses: &[JoinResponse]) -> Vec<(String, Answer)> {
+    let answer = |it: &JoinResponse| Answer {
+        response: it.clone(),
+        details: Details::default(),
+    };
+    let urls = ["B", "C"].map(String::from);
+    urls.into_iter().zip(responses.iter().map(answer)).collect()
+}
+
+fn begin(joiner: &mut Joiner, now: Duration) -> Question {
+    joiner
+        .begin_round(now, LIST, &[joiner.name.to_uppercase()])
+        .0
+}
+
+fn round(joiner: &mut Joiner, responses: &[JoinResponse]) -> Decision {
+    round_with(joiner, &answers(responses))
+}
+
+fn round_with(joiner: &mut Joiner, answers: &[(String, Answer)]) -> Decision {
+    begin(joiner, LATE);
+    joiner.end_round(answers, true)
+}
+
+fn details(standing: &Standing) -> Details {
+    Details {
+        standing: Some(standing.clone()),
+        ..Details::default()
+    }
+}
+
+/// The answer of a leader that would add the sender.
+fn may_add(standing: &Standing) -> (String, Answer) {
+    let cluster = ClusterDescription {
+        id: standing.history.cluster_id,
+        members: BTreeMap::new(),
+        is_initial: false,
+    };
+    let answer = Answer {
+        response: JoinResponse::Member(cluster, Verdict::MayAdd),
+        details: details(standing),
+    };
+    (standing.member.peer_urls[0].clone(), answer)
+}
+
+#[test]
+fn a_bootstrap_needs_two_consecutive_rounds_with_the_same_ids() {
+    let mut first = joiner("a", 1, None);
+    for id in [3, 4] {
+        assert_eq!(
+            round(&mut first, &[empty("b", 2), empty("c", id)]),
+            Decision::Continue
+        );
+    }
+    assert_eq!(
+        round(&mut first, &[empty("b", 2), empty("b", 2)]),
+        Decision::Wait(Obstacle::MemberIsSilent)
+    );
+    let all = [empty("b", 2), empty("c", 4)];
+    assert_eq!(round(&mut first, &all), Decision::Continue);
+    assert!(
+        matches!(round(&mut first, &all), Decision::Start(it) if it.members.keys().eq(&[1, 2, 4]))
+    );
+}
+
+#[test]
+fn a_member_that_has_agreed_to_a_bootstrap_ignores_a_late_response_of_a_lost_cluster() {
+    let (mut first, mut second) = (joiner("a", 1, None), joiner("b", 2, None));
+    begin(&mut second, LATE);
+    round(&mut first, &[empty("b", 2), empty("c", 3)]);
+    second.answer(&begin(&mut first, LATE));
+    assert_eq!(
+        second.end_round(&answers(&[added(7, &[9, 2, 3])]), false),
+        Decision::Continue
+    );
+}
+
+#[test]
+fn old_data_backups_or_another_list_on_one_member_prevent_a_bootstrap() {
+    let third = |list: &str, may_bootstrap| JoinResponse::Empty {
+        name: "c".into(),
+        id: 3,
+        list: list.into(),
+        may_bootstrap,
+    };
+    for (response, obstacle) in [
+        (JoinResponse::HasOldData("c".into()), Obstacle::NoQuorum),
+        (third(LIST, false), Obstacle::Backups),
+        (third("a=A,b=B,c=C,d=D", true), Obstacle::ListsDiffer),
+    ] {
+        let mut first = joiner("a", 1, None);
+        assert_eq!(
+            round(&mut first, &[empty("b", 2), response]),
+            Decision::Wait(obstacle)
+        );
+    }
+}
+
+#[test]
+fn old_data_are_given_up_only_after_their_cluster_has_removed_their_member() {
+    let mut joiner = joiner(
+        "a",
+        1,
+        Some(Owner {
+            cluster_id: 7,
+            member_id: 9,
+        }),
+    );
+    assert_eq!(
+        round(&mut joiner, &[empty("b", 2), empty("c", 3)]),
+        Decision::Wait(Obstacle::NoQuorum)
+    );
+    for response in [added(8, &[1, 2]), added(7, &[1, 2, 9])] {
+        assert_eq!(
+            round(&mut joiner, &[response]),
+            Decision::Wait(Obstacle::ForeignData)
+        );
+    }
+    assert!(matches!(
+        round(&mut joiner, &[added(7, &[1, 2])]),
+        Decision::Start(_)
+    ));
+}
+
+#[test]
+fn a_cluster_that_calls_prevents_a_bootstrap_until_it_no_longer_lists_the_process() {
+    let (mut first, all) = (joiner("a", 1, None), [empty("b", 2), empty("c", 3)]);
+    for _ in 0..3 {
+        begin(&mut first, Duration::ZERO);
+        assert_eq!(first.end_round(&answers(&all), true), Decision::Continue);
+    }
+    let request = begin(&mut first, LATE).request;
+    for (caller, is_expected) in [
+        (standing(7, "x", "xy"), false),
+        (standing(7, "x", "xa"), true),
+    ] {
+        let (request, details) = (request.clone(), details(&caller));
+        assert_eq!(
+            first
+                .answer(&Question { request, details })
+                .details
+                .is_expected,
+            is_expected
+        );
+    }
+    // Its list differs, so it is not joined either.
+    for caller in [
+        None,
+        Some(standing(7, "x", "xa")),
+        Some(standing(7, "x", "x")),
+    ] {
+        let answers = [answers(&all), Vec::from_iter(caller.as_ref().map(may_add))].concat();
+        assert_eq!(
+            round_with(&mut first, &answers),
+            Decision::Wait(Obstacle::Expected)
+        );
+    }
+    assert_eq!(round(&mut first, &all), Decision::Continue);
+    assert!(matches!(round(&mut first, &all), Decision::Start(_)));
+}
+
+#[test]
+fn of_several_clusters_only_the_winner_is_asked_for_admission() {
+    let running = standing(1, "bac", "abc");
+    let (restored, new) = (standing(2, "c", "abc"), forced(&running, 'c', "abc"));
+    for (other, winner) in [
+        (&restored, Some(&running)),
+        (&new, Some(&new)),
+        (&standing(2, "cab", "abc"), None),
+    ] {
+        let mut joiner = joiner("a", 1, None);
+        let decision = round_with(&mut joiner, &[may_add(other), may_add(&running)]);
+        let addressee = begin(&mut joiner, LATE).details.addressee;
+        assert_eq!(addressee, winner.map(|it| it.history));
+        assert_eq!(
+            decision == Decision::Wait(Obstacle::SeveralClusters),
+            winner.is_none()
+        );
+    }
+}
+
+#[test]
+fn a_process_that_advertises_another_address_asks_nobody() {
+    let mut copy = joiner("a", 1, None);
+    assert!(copy.begin_round(LATE, LIST, &["X".into()]).1.is_empty());
+    assert_eq!(
+        copy.end_round(&[], true),
+        Decision::Wait(Obstacle::Unlisted)
+    );
+}

@@ -1,0 +1,227 @@
+//! The rules between two standings, and the decision to force.
+
+use std::time::Duration;
+
+use proptest::prelude::*;
+
+use super::forcer::{Decision, Forcer};
+use super::*;
+use crate::api::history::{Address, Fork, History};
+use crate::api::join::JoinResponse;
+use crate::api::standing::{Answer, Details};
+
+/// Each letter is a member, whose name, URL and id follow from it.
+fn address(letter: char) -> Address {
+    Address {
+        id: letter.into(),
+        name: letter.into(),
+        peer_urls: vec![letter.to_uppercase().collect()],
+    }
+}
+
+pub(super) fn list(letters: &str) -> String {
+    let entry = |it: char| format!("{it}={}", it.to_uppercase());
+    Vec::from_iter(letters.chars().map(entry)).join(",")
+}
+
+/// The first of `members`, with a leader and a write, in the cluster and history with this id.
+pub(super) fn standing(id: u64, members: &str, listed: &str) -> Standing {
+    Standing {
+        member: address(members.chars().next().unwrap()),
+        history: History { cluster_id: id, id },
+        members: members.chars().map(address).collect(),
+        list: list(listed),
+        has_leader: true,
+        last_write: Position { term: 2, index: 9 },
+        revision: 5,
+        ..Standing::default()
+    }
+}
+
+/// The member `letter` of `parent` after a force at entry 9 of term 2.
+pub(super) fn forced(parent: &Standing, letter: char, listed: &str) -> Standing {
+    let others = parent.members.iter().filter(|it| **it != address(letter));
+    let fork = Fork {
+        parent: parent.history.id,
+        member_id: letter.into(),
+        overrides: 0,
+        index: 9,
+        committed_term: 2,
+        earlier: vec![Position { term: 2, index: 9 }],
+        left: others.cloned().collect(),
+    };
+    let mut forced = standing(letter.into(), &letter.to_string(), listed);
+    forced.history.cluster_id = parent.history.cluster_id;
+    forced.forks = [&parent.forks[..], &[fork]].concat();
+    forced
+}
+
+fn outcome(one: &Standing, other: &Standing) -> [Option<Precedence>; 2] {
+    [must_yield(one, other), must_yield(other, one)]
+}
+
+#[test]
+fn a_force_wins_unless_the_other_cluster_has_gone_on_without_its_address() {
+    let mut old = standing(1, "bac", "abc");
+    let mut new = forced(&old, 'a', "abc");
+    new.has_leader = false;
+    assert_eq!(outcome(&old, &new), [Some(Precedence::Force), None]);
+    let mut again = forced(&old, 'b', "b");
+    again.forks[0].overrides = new.history.id;
+    assert_eq!(outcome(&new, &again), [Some(Precedence::Force), None]);
+    // The old volume of a member that was replaced at the same address.
+    old.removed.push('a'.into());
+    assert_eq!(outcome(&old, &new), [Some(Precedence::Force), None]);
+    let moved = Standing {
+        removed: old.removed.clone(),
+        ..standing(1, "bcd", "bcd")
+    };
+    assert_eq!(outcome(&moved, &new), [None, Some(Precedence::Majority)]);
+    (new.members, new.list) = (Vec::from_iter("ade".chars().map(address)), list("ade"));
+    new.has_leader = true;
+    assert_eq!(outcome(&new, &again), [None, Some(Precedence::Majority)]);
+}
+
+#[test]
+fn only_a_minority_yields_to_an_unrelated_cluster_and_only_to_one_with_a_quorum() {
+    let (restored, mut running) = (standing(2, "a", "abc"), standing(1, "bac", "abc"));
+    assert_eq!(
+        outcome(&restored, &running),
+        [Some(Precedence::Majority), None]
+    );
+    assert_eq!(outcome(&standing(2, "a", "a"), &running), [None, None]);
+    running.has_leader = false;
+    assert_eq!(outcome(&restored, &running), [None, None]);
+}
+
+#[test]
+fn a_cluster_does_not_yield_to_one_that_was_bootstrapped_on_its_new_machines() {
+    assert_eq!(
+        outcome(&standing(1, "a", "abc"), &standing(2, "b", "b")),
+        [None, None]
+    );
+    let new = standing(2, "def", "def");
+    assert_eq!(outcome(&standing(1, "abc", "def"), &new), [None, None]);
+    let empty = Standing {
+        revision: 1,
+        ..standing(2, "bc", "bc")
+    };
+    assert_eq!(outcome(&standing(1, "a", "abc"), &empty), [None, None]);
+}
+
+#[test]
+fn a_member_rejoins_only_if_the_force_came_after_its_last_write() {
+    let mut old = standing(1, "bac", "abc");
+    let new = forced(&old, 'a', "abc");
+    for (term, index, expected) in [(2, 9, true), (1, 50, true), (2, 10, false), (3, 4, false)] {
+        old.last_write = Position { term, index };
+        assert_eq!(may_rejoin(&old, &new), expected, "{term} {index}");
+    }
+    // The same position means another entry after a force, and in another cluster.
+    let mut sibling = forced(&old, 'b', "abc");
+    assert!(may_rejoin(&sibling, &new));
+    sibling.forks[0].index = 8;
+    assert!(!may_rejoin(&sibling, &new));
+    let restored = Standing {
+        last_write: Position { term: 0, index: 1 },
+        ..standing(2, "b", "abc")
+    };
+    assert!(!may_rejoin(&restored, &new));
+}
+
+proptest! {
+    #[test]
+    fn two_clusters_never_yield_to_each_other_and_of_two_minorities_one_does(
+        members in ("a[cd]?e?", "b[cd]?e?"),
+        lists in ("(abc|abcde|a|)", "(abc|abcde|b|)"),
+        revisions in (1..4_i64, 1..4_i64),
+        forces in (any::<bool>(), any::<bool>()),
+    ) {
+        let parent = standing(9, "abcde", "abcde");
+        let side = |id, members: &str, listed: &str, revision, is_forced| {
+            let own = Standing { revision, ..standing(id, members, listed) };
+            let fork = forced(&parent, members.chars().next().unwrap(), listed);
+            if is_forced { Standing { history: fork.history, forks: fork.forks, ..own } } else { own }
+        };
+        let one = side(1, &members.0, &lists.0, revisions.0, forces.0);
+        let other = side(2, &members.1, &lists.1, revisions.1, forces.1);
+        let yields = outcome(&one, &other).iter().flatten().count();
+        prop_assert!(yields <= 1);
+        prop_assert!(yields == 1 || has_majority(&one) && has_majority(&other)
+            || lists.0.len() < 3 || lists.1.len() < 3);
+    }
+}
+
+fn about_to_force(members: &str, listed: &str, index: u64) -> Forcer {
+    let own = Standing {
+        has_leader: false,
+        forces_from: Some(Position { term: 2, index }),
+        ..standing(1, members, listed)
+    };
+    Forcer::new(own, Duration::ZERO)
+}
+
+/// Each pair is a URL, and the name of the empty process that answers there.
+fn empty(pairs: &[(&str, &str)], listed: &str) -> Vec<(String, Answer)> {
+    let answer = |name: &str| Answer {
+        response: JoinResponse::Empty {
+            name: name.into(),
+            id: 1,
+            list: list(listed),
+            may_bootstrap: true,
+        },
+        details: Details::default(),
+    };
+    pairs
+        .iter()
+        .map(|it| (it.0.to_owned(), answer(it.1)))
+        .collect()
+}
+
+#[test]
+fn neither_silence_nor_a_stranger_is_a_reason_to_force() {
+    let (forcer, late) = (about_to_force("abc", "abc", 9), Duration::from_secs(60));
+    for answers in [
+        Vec::new(),
+        empty(&[("B", "b"), ("C", "b")], "abc"),
+        empty(&[("B", "b"), ("C", "c")], "xy"),
+    ] {
+        assert_eq!(forcer.end_round(Duration::ZERO, &answers), None);
+        assert_eq!(
+            forcer.end_round(late, &answers),
+            Some(Decision::MayHaveQuorum)
+        );
+    }
+    let force = Some(Decision::Force(Vec::new()));
+    assert_eq!(
+        forcer.end_round(Duration::ZERO, &empty(&[("B", "b"), ("C", "c")], "abc")),
+        force
+    );
+    assert_eq!(
+        about_to_force("abc", "a", 9).end_round(Duration::ZERO, &[]),
+        force
+    );
+}
+
+#[test]
+fn of_two_survivors_with_the_flag_the_one_with_the_longer_log_is_forced() {
+    let others = empty(&[("C", "c"), ("D", "d"), ("E", "e")], "abcde");
+    for (index, winner) in [(9, "a"), (10, "b")] {
+        let forcers = [
+            about_to_force("ab", "abcde", 9),
+            about_to_force("ba", "abcde", index),
+        ];
+        for (name, own, url, other) in [("a", 0, "B", 1), ("b", 1, "A", 0)] {
+            assert_eq!(forcers[own].end_round(Duration::ZERO, &others), None);
+            let answers = [&others[..], &[(url.into(), forcers[other].answer())]].concat();
+            let expected = match name == winner {
+                true => Decision::Force(vec![Position { term: 2, index: 9 }]),
+                false => Decision::DeferTo(winner.into()),
+            };
+            assert_eq!(
+                forcers[own].end_round(Duration::ZERO, &answers),
+                Some(expected)
+            );
+        }
+    }
+}

@@ -1,0 +1,144 @@
+//! Words what a member has found out about other clusters and other data, for its log and for `metastore status`.
+
+use std::sync::Arc;
+
+use metastore_core::api::history::History;
+use metastore_core::api::standing::{Findings, Rival, Yielded};
+use metastore_core::member::Output;
+use metastore_proto::metastorepb::Problem;
+
+use crate::sync::Mutex;
+
+/// The member's current findings. Clones share them.
+#[derive(Clone, Default)]
+pub(crate) struct Conflicts {
+    name: String,
+    is_managed: bool,
+    found: Arc<Mutex<Found>>,
+}
+
+#[derive(Default)]
+struct Found {
+    findings: Arc<Findings>,
+    /// The member has given way in a corruption check, without a majority.
+    is_disputed: bool,
+}
+
+impl Conflicts {
+    /// `name` is that of this member, and `is_managed` says whether it is in the state `auto`.
+    pub(crate) fn new(name: String, is_managed: bool) -> Self {
+        Self {
+            name,
+            is_managed,
+            found: Arc::default(),
+        }
+    }
+
+    /// The problems, most important first.
+    pub(crate) fn problems(&self) -> Vec<Problem> {
+        let found = self.found.lock();
+        let mut problems = self.describe(&found.findings);
+        problems.extend(found.is_disputed.then(|| Problem {
+            is_critical: true,
+            what: format!(
+                "The data of {} differ from those of another member, and no majority of independent copies confirms either. It rejects writes and linearizable reads.",
+                self.name
+            ),
+            remedy: "Start all members. If that does not decide it, compare their data with `etcdctl get --consistency=s`, and replace the member that is wrong. If most are wrong, stop those, move their data directories aside, and restart the right one once with `--force-new-cluster`.".into(),
+        }));
+        problems
+    }
+
+    /// Logs the problems that are new.
+    pub(super) fn set_findings(&self, findings: Arc<Findings>) {
+        let now = self.describe(&findings);
+        let before = std::mem::replace(&mut self.found.lock().findings, findings);
+        let before = self.describe(&before);
+        for problem in now.iter().filter(|it| !before.contains(it)) {
+            match problem.is_critical {
+                true => tracing::error!("{} {}", problem.what, problem.remedy),
+                false => tracing::warn!("{} {}", problem.what, problem.remedy),
+            }
+        }
+    }
+
+    pub(super) fn note_dispute(&self, output: &Output) {
+        match output {
+            Output::Corrupt { by_majority, .. } => self.found.lock().is_disputed = !by_majority,
+            Output::CorruptionCleared => self.found.lock().is_disputed = false,
+            _ => {}
+        }
+    }
+
+    fn describe(&self, findings: &Findings) -> Vec<Problem> {
+        if let Some(yielded) = &findings.yielded {
+            return vec![self.of_yielded(yielded)];
+        }
+        let serving = findings.serving.iter().map(|it| Problem {
+            is_critical: true,
+            what: format!("{} has found a second cluster that acknowledges writes: {}.", self.name, rival(it)),
+            remedy: "If neither has yielded within seconds, choose one. Stop the members of the other, move their data directories aside, and add them again. If both are meant to run, as in a drill, take them off each other's lists, or keep them from reaching each other.".into(),
+        });
+        let stopped = findings.stopped.iter().map(|it| Problem {
+            is_critical: false,
+            what: format!("{} has found the data of another cluster: {}, which does not serve.", self.name, rival(it)),
+            remedy: "That member's log says whether it has writes to save. To bring it into this cluster, move its data directory aside and add it again.".into(),
+        });
+        let callers = findings.callers.iter().map(|it| Problem {
+            is_critical: false,
+            what: format!("Another cluster counts {} among its members: {}.", self.name, rival(it)),
+            remedy: "Check that clients do not use both. If this member was restored alone, replace either it or the others. Otherwise take it off that cluster's list.".into(),
+        });
+        serving.chain(stopped).chain(callers).collect()
+    }
+
+    fn of_yielded(&self, yielded: &Yielded) -> Problem {
+        let reason = match yielded.by_force {
+            true => "which was started with --force-new-cluster",
+            false => "which has the better claim to the listed members",
+        };
+        let writes = match yielded.may_have_writes {
+            true => {
+                "It keeps its data, which may have acknowledged writes that the other cluster lacks."
+            }
+            false => {
+                "It keeps its data, and has acknowledged no write since the force or the restore."
+            }
+        };
+        let (join, alone) = match self.is_managed {
+            true => (
+                "move its data directory aside, and start it again",
+                " and only itself in its list",
+            ),
+            false => (
+                "move its data directory aside, and add it with `etcdctl member add`",
+                "",
+            ),
+        };
+        let by_itself = match self.is_managed && yielded.by_force && !yielded.may_have_writes {
+            true => "It rejoins by itself once the other cluster lists it. Otherwise, to",
+            false => "To",
+        };
+        Problem {
+            is_critical: true,
+            what: format!(
+                "{} has yielded, and refuses all clients: {}, {reason}. {writes}",
+                self.name,
+                rival(&yielded.to)
+            ),
+            remedy: format!(
+                "{by_itself} join the other cluster, stop this member, save what you need with `metastore snapshot export`, {join}. To go on with this member's data instead, stop the other cluster, and restart this member once with `--force-new-cluster`{alone}."
+            ),
+        }
+    }
+}
+
+/// Names and URLs come from other processes, which may be anybody's.
+fn rival(Rival { name, url, history }: &Rival) -> String {
+    let History { cluster_id, id } = history;
+    format!(
+        "{} at {} is in cluster {cluster_id:x} with the history {id:x}",
+        name.escape_debug(),
+        url.escape_debug()
+    )
+}

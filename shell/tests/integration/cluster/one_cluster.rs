@@ -1,0 +1,303 @@
+//! Operators' mistakes that would leave two clusters, or give up acknowledged writes.
+
+use std::fs;
+use std::time::Duration;
+
+use metastore_checkers::careless::key;
+use metastore_test_support::cluster::{Cluster, get, put};
+use metastore_test_support::eventually::eventually;
+use metastore_test_support::forgery::forge;
+use metastore_test_support::http_client;
+use metastore_test_support::server_process::{ServerProcess, copy_directory};
+use tokio::time::sleep;
+
+use super::managed::{has_voters, logs, managed, run, status};
+use crate::identity_of;
+
+const FORCE: &[&str] = &["--force-new-cluster"];
+
+fn only(member: &ServerProcess) -> String {
+    format!("{}={}", member.name(), member.peer_url())
+}
+
+async fn writes(member: &ServerProcess, key: &str) {
+    eventually("a put", async || put(member, key, key).await).await;
+}
+
+async fn has(member: &ServerProcess, key: &str) -> bool {
+    eventually("a get", async || get(member, key, false).await)
+        .await
+        .is_some()
+}
+
+/// Checks that a member has yielded, refuses clients, and keeps its data.
+async fn yields(member: &mut ServerProcess, advice: &str) {
+    logs(member, advice).await;
+    member.wait_until_ready();
+    let refusal = Err("Unavailable: etcdserver: server stopped".into());
+    assert_eq!(put(member, "k", "v").await, refusal);
+    assert_eq!(get(member, "k", true).await.map(drop), refusal);
+    let address = member.client_address();
+    assert_eq!(http_client::get(address, "/readyz").await.0, 503);
+    assert_eq!(http_client::get(address, "/livez").await.0, 200);
+    let (is_healthy, report) = status(member, "");
+    assert!(
+        !is_healthy && report["problems"].to_string().contains(advice),
+        "{report}"
+    );
+    assert!(!member.data_dir().join("replaced-1").exists());
+}
+
+/// Returns three stopped members, of which the first has been forced.
+async fn after_force(state: &'static str) -> Cluster {
+    let mut cluster = Cluster::of(3, &[]);
+    cluster.set_initial_clusters(state);
+    cluster.start();
+    writes(&cluster.members[0], "before").await;
+    cluster.members.iter_mut().for_each(|it| _ = it.stop());
+    let forced = &mut cluster.members[0];
+    forced.set_cluster(&only(forced), state);
+    forced.set_extra_flags(FORCE);
+    forced.start();
+    forced.stop();
+    forced.set_extra_flags(&[]);
+    cluster.set_initial_clusters(state);
+    cluster
+}
+
+async fn the_history_that_a_force_has_left_yields(state: &'static str) {
+    let mut cluster = after_force(state).await;
+    let [forced, a, b] = &mut cluster.members[..] else {
+        unreachable!("there are three")
+    };
+    a.spawn();
+    b.start();
+    writes(b, "after").await;
+    forced.start();
+    for member in [&mut *a, &mut *b] {
+        yields(member, "may have acknowledged writes").await;
+    }
+    writes(forced, "forced").await;
+    // They stay out although they have a quorum, and the winner is gone.
+    forced.stop();
+    for member in [&mut *a, &mut *b] {
+        member.kill();
+        member.spawn();
+        yields(member, "may have acknowledged writes").await;
+    }
+    // The operator decides for their writes after all.
+    b.stop();
+    b.set_cluster(&only(b), state);
+    b.set_extra_flags(FORCE);
+    b.start();
+    assert!(has(b, "after").await);
+    forced.spawn();
+    yields(forced, "started with --force-new-cluster").await;
+}
+
+#[tokio::test]
+async fn the_history_that_a_force_has_left_yields_in_the_state_auto() {
+    the_history_that_a_force_has_left_yields("auto").await;
+}
+
+#[tokio::test]
+async fn the_history_that_a_force_has_left_yields_in_the_state_new() {
+    the_history_that_a_force_has_left_yields("new").await;
+}
+
+#[tokio::test]
+async fn members_without_a_write_since_the_force_rejoin_by_themselves() {
+    let mut cluster = after_force("auto").await;
+    cluster.members[1].spawn();
+    cluster.members[2].start();
+    cluster.members[0].start();
+    writes(&cluster.members[0], "forced").await;
+    has_voters(&cluster.members[0], 3).await;
+    for member in &cluster.members[1..] {
+        assert!(has(member, "forced").await && has(member, "before").await);
+    }
+}
+
+#[tokio::test]
+async fn only_one_of_two_survivors_with_the_flag_is_forced() {
+    let mut cluster = managed(5, &[]);
+    cluster.start();
+    writes(&cluster.members[0], "first").await;
+    cluster.members[0].kill();
+    writes(&cluster.members[1], "second").await;
+    cluster.members[1..]
+        .iter_mut()
+        .for_each(ServerProcess::kill);
+    cluster.members[2..]
+        .iter_mut()
+        .for_each(ServerProcess::wipe);
+    cluster
+        .members
+        .iter_mut()
+        .for_each(|it| it.set_extra_flags(FORCE));
+    cluster.members.iter_mut().for_each(ServerProcess::spawn);
+    logs(&cluster.members[0], "takes effect on \\\"m2\\\"").await;
+    cluster
+        .members
+        .iter_mut()
+        .for_each(ServerProcess::wait_until_healthy);
+    for member in &cluster.members {
+        assert!(has(member, "second").await);
+    }
+}
+
+/// Stops some members, and restores each of them alone from a snapshot of the first.
+fn restore_alone(members: &mut [ServerProcess]) {
+    let file = members[0].data_dir().with_file_name("snapshot.db");
+    let (file, url) = (file.display(), members[0].client_url());
+    let saved = run(&format!("snapshot save {file} --endpoints {url}"));
+    assert!(saved.status.success(), "{saved:?}");
+    for member in members {
+        member.kill();
+        member.wipe();
+        let (name, dir, url) = (member.name(), member.data_dir(), member.peer_url());
+        let restored = run(&format!(
+            "snapshot restore {file} --name {name} --data-dir {} --initial-advertise-peer-urls {url}",
+            dir.display()
+        ));
+        assert!(restored.status.success(), "{restored:?}");
+    }
+}
+
+#[tokio::test]
+async fn of_three_members_that_were_each_restored_alone_one_serves() {
+    let mut cluster = managed(3, &[]);
+    cluster.start();
+    restore_alone(&mut cluster.members);
+    cluster.members.iter_mut().for_each(ServerProcess::spawn);
+    let winner = eventually("two members yield", async || {
+        let mut others = cluster
+            .members
+            .iter()
+            .enumerate()
+            .filter(|it| !it.1.stderr().contains("has yielded, and"));
+        others
+            .next()
+            .filter(|_| others.next().is_none())
+            .map(|it| it.0)
+            .ok_or(String::new())
+    })
+    .await;
+    let mut winner = cluster.members.remove(winner);
+    for member in &mut cluster.members {
+        yields(member, "has the better claim").await;
+        member.kill();
+        member.wipe();
+        member.spawn();
+    }
+    winner.wait_until_healthy();
+    has_voters(&winner, 3).await;
+}
+
+#[tokio::test]
+async fn a_member_that_was_restored_beside_its_cluster_yields_and_is_not_joined() {
+    let mut cluster = managed(3, &[]);
+    cluster.start();
+    restore_alone(&mut cluster.members[..1]);
+    let [restored, a, b] = &mut cluster.members[..] else {
+        unreachable!("there are three")
+    };
+    writes(a, "later").await;
+    restored.spawn();
+    yields(restored, "has acknowledged no write").await;
+    writes(b, "still").await;
+    assert_eq!(status(b, "").1["health"], "degraded");
+    a.kill();
+    a.wipe();
+    a.spawn();
+    logs(a, "the cluster has data but no leader").await;
+}
+
+#[tokio::test]
+async fn new_machines_that_an_old_cluster_calls_join_it() {
+    let (mut old, mut new) = (managed(3, &[]), managed(2, &[]));
+    new.members
+        .iter_mut()
+        .for_each(|it| it.set_name(&format!("new-{}", it.name())));
+    new.set_initial_clusters("auto");
+    let file = tempfile::NamedTempFile::new().unwrap();
+    fs::write(&file, old.initial_cluster()).unwrap();
+    old.members
+        .iter_mut()
+        .for_each(|it| it.set_cluster_file(file.path()));
+    old.start();
+    writes(&old.members[0], "old").await;
+    fs::write(&file, new.initial_cluster()).unwrap();
+    logs(&old.members[0], "the desired members are now new-m1").await;
+    new.start();
+    assert!(has(&new.members[0], "old").await);
+    has_voters(&new.members[1], 2).await;
+}
+
+#[tokio::test]
+async fn running_copies_do_not_take_the_places_of_their_originals() {
+    let (mut cluster, mut copies) = (Cluster::of(3, &[]), Cluster::of(3, &[]));
+    cluster.start();
+    cluster.members.iter_mut().for_each(ServerProcess::kill);
+    for (original, copy) in cluster.members.iter().zip(&copies.members) {
+        copy_directory(&original.data_dir(), &copy.data_dir());
+    }
+    cluster.start();
+    copies.members.iter_mut().for_each(ServerProcess::spawn);
+    for at in 0..3 {
+        cluster.members[at].stop();
+        sleep(Duration::from_secs(3)).await;
+        writes(&cluster.members[(at + 1) % 3], &at.to_string()).await;
+        cluster.members[at].start();
+        assert!(has(&cluster.members[at], &at.to_string()).await);
+    }
+    for copy in &copies.members {
+        assert_eq!(get(copy, "0", true).await, Ok(None));
+        assert!(copy.stderr().contains("a copy of a data directory"));
+    }
+}
+
+#[tokio::test]
+async fn status_is_unhealthy_for_endpoints_of_two_clusters_or_of_a_copy() {
+    let [mut original, mut copy, mut other] = [(); 3].map(|()| ServerProcess::metastore(&[]));
+    original.start();
+    original.stop();
+    copy_directory(&original.data_dir(), &copy.data_dir());
+    [&mut original, &mut copy, &mut other]
+        .into_iter()
+        .for_each(ServerProcess::start);
+    for (second, is_unhealthy) in [(&original, false), (&copy, true), (&other, true)] {
+        // A slow disk may make the report "degraded".
+        let report = status(&original, &format!(",{}", second.client_url())).1;
+        assert_eq!(report["health"] == "unhealthy", is_unhealthy, "{report}");
+    }
+}
+
+#[tokio::test]
+async fn a_copy_of_a_corrupt_leader_does_not_outvote_the_good_member() {
+    let mut cluster = managed(3, &[]);
+    cluster.start();
+    has_voters(&cluster.members[0], 3).await;
+    cluster.members[2].kill();
+    cluster.members[2].wipe();
+    writes(&cluster.members[0], &key(1)).await;
+    cluster.members[0].stop();
+    assert!(forge(&cluster.members[0].data_dir(), 1));
+    cluster.members[0].start();
+    if cluster.leader().await == 1 {
+        cluster.move_leader(1, 0).await;
+    }
+    cluster.members[2].start();
+    let [corrupt, good, _] = &cluster.members[..] else {
+        unreachable!("there are three")
+    };
+    let id = identity_of(good).member_id;
+    logs(good, "this member's data differs").await;
+    assert_eq!(get(good, &key(1), true).await, Ok(Some(key(1))));
+    assert_eq!(identity_of(good).member_id, id);
+    let (is_healthy, report) = status(corrupt, "");
+    assert!(
+        !is_healthy && report.to_string().contains("The data of m2 differ"),
+        "{report}"
+    );
+}

@@ -1,0 +1,264 @@
+//! Mistakes and faults after which a healthy cluster must be the same healthy cluster, with all its writes.
+
+use metastore_core::api::history::History;
+
+use super::operator::{Operator, flags, name};
+use super::{Flags, MACHINES, Network, PRODUCTION_MACHINES, Site, rules};
+use crate::Failure;
+
+/// A healthy cluster.
+struct Healthy<'a, 'b, S: Site> {
+    operator: &'a mut Operator<'b, S>,
+    machines: Vec<usize>,
+    history: History,
+}
+
+/// Bootstraps a cluster, and checks it after each of `count` mistakes.
+pub(super) fn run<S: Site>(operator: &mut Operator<'_, S>, count: usize) -> Result<(), Failure> {
+    let machines = Vec::from_iter(0..[3, 3, 5][operator.draw(3)]);
+    for &machine in &machines {
+        operator.start_with(machine, flags(machine, &machines));
+    }
+    let history = rules::becomes_healthy(operator, &machines).map_err(harmed)?;
+    let mut cluster = Healthy {
+        operator,
+        machines,
+        history,
+    };
+    for _ in 0..count {
+        let victim = cluster.operator.pick(&cluster.machines);
+        match cluster.operator.draw(9) {
+            0 => cluster.replace_disk(victim),
+            1 => cluster.forget_force(victim),
+            2 | 3 => cluster.run_drill()?,
+            4 => cluster.force_in_lab(victim),
+            5 => cluster.recycle_address(victim),
+            6 => cluster.resolve_late(victim)?,
+            7 => cluster.move_to_new_machines(),
+            _ => cluster.corrupt_leader()?,
+        }
+        cluster.check()?;
+    }
+    Ok(())
+}
+
+fn harmed(details: String) -> Failure {
+    Failure::new("unharmed", details)
+}
+
+impl<S: Site> Healthy<'_, '_, S> {
+    fn check(&mut self) -> Result<(), Failure> {
+        self.operator.set_network(Network::default());
+        let history = rules::becomes_healthy(self.operator, &self.machines).map_err(harmed)?;
+        if history != self.history {
+            return Err(harmed(format!("{:?} has become {history:?}", self.history)));
+        }
+        rules::keeps_copies_out(self.operator, history)?;
+        rules::keeps_writes(self.operator)?;
+        (PRODUCTION_MACHINES..MACHINES).for_each(|it| self.operator.stop(it));
+        Ok(())
+    }
+
+    fn replace_disk(&mut self, victim: usize) {
+        if self.machines.len() >= 3 {
+            self.operator.wipe(victim);
+            self.operator.pause(3);
+            self.operator.restart(victim);
+        }
+    }
+
+    fn forget_force(&mut self, victim: usize) {
+        let (operator, usual) = (&mut *self.operator, flags(victim, &self.machines));
+        let cut_off = (operator.draw(2) == 0)
+            .then_some(victim)
+            .into_iter()
+            .collect();
+        operator.set_network(Network {
+            cut_off,
+            ..Network::default()
+        });
+        operator.start_with(
+            victim,
+            Flags {
+                forces: true,
+                ..usual.clone()
+            },
+        );
+        operator.pause(12);
+        operator.flags[victim] = usual;
+    }
+
+    /// Starts a copy of a volume in the lab, under the name of its original.
+    fn start_copy(&mut self, original: usize, lab: usize, flags: Flags) {
+        self.operator.stop(original);
+        let copy = self.operator.site.copy(original);
+        self.operator.restart(original);
+        self.operator.site.mount(lab, copy.as_ref());
+        self.operator.start_with(
+            lab,
+            Flags {
+                name: name(original),
+                ..flags
+            },
+        );
+    }
+
+    /// Copies of the volumes run in the lab during a rolling restart.
+    fn run_drill(&mut self) -> Result<(), Failure> {
+        let pairs = Vec::from_iter(
+            self.machines
+                .clone()
+                .into_iter()
+                .zip(PRODUCTION_MACHINES..MACHINES),
+        );
+        let mut lab = flags(0, &self.machines);
+        lab.is_manual = self.operator.draw(2) == 0;
+        if self.operator.draw(3) > 0 {
+            lab.list = pairs.iter().map(|it| (name(it.0), it.1)).collect();
+        }
+        for &(original, copy) in &pairs {
+            self.start_copy(original, copy, lab.clone());
+        }
+        for (original, _) in pairs {
+            self.operator.stop(original);
+            self.operator.pass(4);
+            rules::keeps_copies_out(self.operator, self.history)?;
+            self.operator.restart(original);
+            self.operator.pause(3);
+        }
+        Ok(())
+    }
+
+    /// A copy is forced in the lab, and the name of its original may lead there for a while.
+    fn force_in_lab(&mut self, victim: usize) {
+        let lab = Flags {
+            list: vec![(name(victim), PRODUCTION_MACHINES)],
+            forces: true,
+            ..Flags::default()
+        };
+        self.start_copy(victim, PRODUCTION_MACHINES, lab);
+        self.operator.pass(2);
+        let misdirected = (self.operator.draw(2) == 0).then_some((victim, PRODUCTION_MACHINES));
+        self.operator.set_network(Network {
+            misdirected,
+            ..Network::default()
+        });
+        let restarted = self.operator.pick(&self.machines);
+        self.operator.restart(restarted);
+        self.operator.pass(4);
+    }
+
+    /// Another cluster's member has the address of one that is down.
+    fn recycle_address(&mut self, victim: usize) {
+        let operator = &mut *self.operator;
+        operator.stop(victim);
+        let volume = operator.site.copy(victim);
+        operator.site.mount(victim, None);
+        let stranger = Flags {
+            name: "stranger".into(),
+            list: vec![("stranger".into(), victim)],
+            ..Flags::default()
+        };
+        operator.start_with(victim, stranger);
+        operator.pass(6);
+        operator.stop(victim);
+        operator.site.mount(victim, volume.as_ref());
+        operator.start_with(victim, flags(victim, &self.machines));
+    }
+
+    /// A member restarts, and must serve before its name resolves again.
+    fn resolve_late(&mut self, victim: usize) -> Result<(), Failure> {
+        let unresolved = Some(victim);
+        self.operator.set_network(Network {
+            unresolved,
+            ..Network::default()
+        });
+        self.operator.restart(victim);
+        let served = self.operator.within(10, |it| it.put(victim).ok_or(()));
+        served
+            .map(drop)
+            .map_err(|()| harmed(format!("machine {victim} does not serve through tunnels")))
+    }
+
+    /// Lists only the new machines, and starts them empty.
+    fn move_to_new_machines(&mut self) {
+        let mut new = Vec::from_iter(0..PRODUCTION_MACHINES);
+        new.retain(|it| !self.machines.contains(it));
+        if new.is_empty() {
+            return;
+        }
+        new.iter().for_each(|it| self.operator.wipe(*it));
+        self.machines
+            .iter()
+            .for_each(|it| self.operator.set_list(*it, &new));
+        // A member takes up to two seconds to read its list.
+        self.operator.site.wait(std::time::Duration::from_secs(2));
+        self.operator.pause(3);
+        new.iter()
+            .for_each(|it| self.operator.start_with(*it, flags(*it, &new)));
+        self.machines = new;
+    }
+
+    /// A member with a wrong entry leads while another is replaced, and the only good copy must survive that.
+    fn corrupt_leader(&mut self) -> Result<(), Failure> {
+        let [corrupt, good, replaced] = self.machines[..] else {
+            return Ok(());
+        };
+        let operator = &mut *self.operator;
+        operator.wipe(replaced);
+        let write = operator
+            .within(10, |it| it.put(good).ok_or("no write".to_owned()))
+            .map_err(harmed)?;
+        operator.stop(corrupt);
+        operator.site.forge(corrupt, write);
+        operator.restart(corrupt);
+        let leads = operator.within(20, |operator| {
+            let status = operator.site.status(corrupt).ok_or(())?;
+            operator.site.move_leader(good, status.id);
+            (status.leader == Some(status.id)).then_some(()).ok_or(())
+        });
+        operator.restart(replaced);
+        let joins = operator.within(30, |it| {
+            it.site
+                .status(replaced)
+                .filter(|it| it.voters.len() == 3)
+                .ok_or(())
+        });
+        if leads.is_ok() && joins.is_err() {
+            return Err(Failure::new(
+                "checked-copy",
+                "the replacement does not complete beside a dispute".to_owned(),
+            ));
+        }
+        operator.pass(20);
+        rules::keeps_writes(operator).map_err(|it| Failure::new("checked-copy", it.details))?;
+        if !operator.site.writes_on(corrupt).contains(&write) {
+            let machines = &self.machines;
+            let is_noticed =
+                operator.within(10, |it| rules::is_healthy(it, machines).err().ok_or(()));
+            is_noticed.map_err(|()| {
+                Failure::new(
+                    "checked-copy",
+                    "all members serve, although their data differ",
+                )
+            })?;
+            // The advice for a dispute in which most members are wrong.
+            [corrupt, replaced]
+                .into_iter()
+                .for_each(|it| operator.wipe(it));
+            [corrupt, replaced]
+                .into_iter()
+                .for_each(|it| operator.restart(it));
+            operator.start_knowingly(
+                good,
+                Flags {
+                    forces: true,
+                    ..flags(good, &self.machines)
+                },
+            );
+            operator.flags[good].forces = false;
+            self.history = rules::becomes_healthy(operator, &self.machines).map_err(harmed)?;
+        }
+        Ok(())
+    }
+}
