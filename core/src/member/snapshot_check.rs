@@ -12,8 +12,8 @@
 //! A voter that is itself waiting for a snapshot cannot answer. It may have all entries, and lack a value to apply them.
 //! Such voters do not count when the others disagree, so that two of five can outvote a third while the rest lag.
 //!
-//! An unchecked member has no vote here, and no state of its own to lose. It gets its snapshot even if the voters are tied, so
-//! that a replacement completes beside a dispute.
+//! An unchecked voter can hold a snapshot back, but the checked ones alone must release it too. An unchecked receiver has no
+//! state of its own to lose. It gets its snapshot even if the voters are tied, so that a replacement completes beside a dispute.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -41,7 +41,8 @@ pub(super) struct SnapshotCheck {
     is_reported: bool,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+/// A later variant overrides an earlier one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Verdict {
     Send,
     /// Voters still have to be asked, or have not answered yet.
@@ -79,9 +80,15 @@ impl SnapshotCheck {
             let verdict = match is_corrupt {
                 _ if !is_checked(cx) => Verdict::Send,
                 true => Verdict::Withhold(cx.id),
-                false => Voters::of(cx, &request, since, &self.heard, &receivers)
-                    .without_abstainer(target, comparisons)
-                    .verdict(comparisons, request.index),
+                false => {
+                    let all = Voters::of(cx, &request, since, &self.heard, &receivers);
+                    let checked = all.clone().without(cx.id, &cx.published.cluster.unchecked);
+                    let verdict = |voters: Voters| {
+                        let voters = voters.without_abstainer(target, comparisons);
+                        voters.verdict(comparisons, request.index)
+                    };
+                    verdict(all).max(verdict(checked))
+                }
             };
             if verdict == Verdict::Send {
                 self.is_reported = false;
@@ -120,6 +127,7 @@ fn is_checked(cx: &Context) -> bool {
 }
 
 /// The voters, as far as they matter for one snapshot.
+#[derive(Clone)]
 struct Voters {
     /// Without a voter that is being removed: that is how an operator says that its state is the wrong one.
     count: usize,
@@ -145,8 +153,6 @@ impl Voters {
         let membership = cx.newest_membership();
         let configs = membership.membership().get_joint_config();
         let mut others = configs.last().cloned().unwrap_or_default();
-        let unchecked = &cx.published.cluster.unchecked;
-        others.retain(|id| !unchecked.contains(id));
         let (count, includes_leader) = (others.len(), others.remove(&cx.id));
         let followers = cx.followers();
         // The other voters have not been asked for long enough to be taken for down.
@@ -172,9 +178,18 @@ impl Voters {
             includes_leader,
             awaited: awaited.collect(),
             receivers: receivers.clone(),
-            allows_tie: unchecked.contains(&request.target),
+            allows_tie: cx.published.cluster.unchecked.contains(&request.target),
             others,
         }
+    }
+
+    /// Leaves out the members with these ids.
+    fn without(mut self, leader: u64, ids: &[u64]) -> Self {
+        self.others.retain(|id| !ids.contains(id));
+        self.awaited.retain(|id| !ids.contains(id));
+        self.includes_leader &= !ids.contains(&leader);
+        self.count = self.others.len() + usize::from(self.includes_leader);
+        self
     }
 
     /// Leaves out the receiver unless it has disagreed. Otherwise two of four voters could not outvote a third.
