@@ -446,6 +446,7 @@ impl Member {
                 Proposer::AutoCompaction => self.auto_compactor.handle_result(&self.cx, &result),
                 Proposer::Attributes => self.attributes.handle_result(&self.cx, result.is_ok()),
                 Proposer::CopyCheck => self.copy_check.handle_result(&self.cx, result.is_ok()),
+                Proposer::Survey => {}
                 Proposer::LockKeys(proposal) => self.handle_lock_result(*proposal, result),
                 Proposer::Client(_) | Proposer::Remote { .. } => {
                     unreachable!("clients are answered at once")

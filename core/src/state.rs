@@ -369,8 +369,10 @@ impl State {
         if let Some(fork) = &history.fork {
             self.cluster.add_fork(Fork::clone(fork));
         }
-        for attributes in self.members.values_mut() {
-            attributes.directory_id = 0;
+        if history.fork.as_deref().is_none_or(Fork::is_force) {
+            for attributes in self.members.values_mut() {
+                attributes.directory_id = 0;
+            }
         }
         CommandResponse::HistoryBegun
     }

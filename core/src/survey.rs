@@ -82,11 +82,31 @@ fn has_left(forced: &Standing, old: &Standing) -> bool {
         }
         false => None,
     };
-    let mut forks = forced.forks.iter().filter_map(has_gone_on);
+    let mut forks = forced
+        .forks
+        .iter()
+        .filter(|it| it.is_force())
+        .filter_map(has_gone_on);
     old.history.id != 0 && forks.any(|has_gone_on| !has_gone_on || is_listed())
 }
 
+/// Whether `own` goes on from old volumes, and `other` has the membership that those have missed.
+fn is_rollback_of(own: &Standing, other: &Standing) -> bool {
+    let is_missed = |it: &Fork| (1..=other.membership_index).contains(&it.missed_membership);
+    let mut forks = own.forks.iter().filter(|it| is_missed(it));
+    own.history.cluster_id == other.history.cluster_id
+        && forks.any(|it| it.parent == other.history.id)
+}
+
 fn has_weaker_claim(own: &Standing, other: &Standing) -> bool {
+    // The index of a membership is only a hint at which side is the old one, so the sizes come first.
+    let size = |it: &Standing| (has_majority(it), it.members.len());
+    if is_rollback_of(own, other) {
+        return size(own) <= size(other);
+    }
+    if is_rollback_of(other, own) {
+        return size(own) < size(other);
+    }
     let mut addresses = other.addresses().chain(other.left_addresses());
     if !addresses.any(|it| own.member.is(it)) {
         // That cluster has never heard of this member. It may have been bootstrapped by mistake on the machines to which this
@@ -98,7 +118,8 @@ fn has_weaker_claim(own: &Standing, other: &Standing) -> bool {
             && own.revision <= other.revision;
     }
     match (has_majority(own), has_majority(other)) {
-        (false, true) => true,
+        // A list of old and new machines also makes a minority of a cluster beside one that was bootstrapped by mistake.
+        (false, true) => other.revision > 1 || own.revision == 1 || own.members.len() == 1,
         (false, false) => rank(own, other).is_lt(),
         (true, true) => is_forced_relative(own, other) && rank(own, other).is_lt(),
         (true, false) => false,
@@ -110,7 +131,7 @@ fn is_forced_relative(own: &Standing, other: &Standing) -> bool {
     let theirs = other.forks.iter().map(|it| it.parent);
     let mut theirs = theirs.chain([other.history.id]);
     own.history.cluster_id == other.history.cluster_id
-        && theirs.any(|id| own.forks.iter().any(|it| it.parent == id))
+        && theirs.any(|id| own.forks.iter().any(|it| it.is_force() && it.parent == id))
 }
 
 /// Breaks a tie between two clusters with equal claims.

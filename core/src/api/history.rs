@@ -47,7 +47,7 @@ pub struct Address {
     pub peer_urls: Vec<String>,
 }
 
-/// What one `--force-new-cluster` has left behind.
+/// What one `--force-new-cluster` has left behind, or a rollback to old volumes.
 #[derive(Clone, PartialEq, Eq, prost::Message, Serialize, Deserialize)]
 pub struct Fork {
     /// The id of the history that was left.
@@ -72,9 +72,18 @@ pub struct Fork {
     /// The other members of the parent.
     #[prost(message, repeated, tag = "7")]
     pub left: Vec<Address>,
+    /// For a rollback, the index of a committed membership of the parent that this side lacks. It is 0 for a force. A rollback
+    /// has no other field but the parent.
+    #[prost(uint64, tag = "8")]
+    pub missed_membership: u64,
 }
 
 impl Fork {
+    /// Whether an operator has asked for this fork.
+    pub fn is_force(&self) -> bool {
+        self.missed_membership == 0
+    }
+
     /// Whether a log of the parent whose last client write is at `write` provably has no write that was acknowledged after
     /// the force.
     ///

@@ -27,6 +27,8 @@ pub(super) enum Proposer {
     Attributes,
     /// This member, for the result of its copy check.
     CopyCheck,
+    /// The leader, for the entry that marks a rollback. No other leader may append it.
+    Survey,
     /// Boxed, so that the proposals of other clients stay small.
     LockKeys(Box<LockProposal>),
 }

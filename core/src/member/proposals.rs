@@ -274,7 +274,7 @@ impl Proposals {
             | Proposer::CopyCheck
             | Proposer::LockKeys(_) => !is_expired,
             Proposer::Remote { .. } => includes_remote,
-            Proposer::Lessor(_) | Proposer::AutoCompaction => false,
+            Proposer::Lessor(_) | Proposer::AutoCompaction | Proposer::Survey => false,
         };
         if is_repeated {
             proposal.state = ProposalState::Queued;

@@ -15,7 +15,10 @@ use std::time::Duration;
 
 use self::standing::{own_list, standing};
 use super::context::Context;
+use super::pending_proposals::Proposer;
 use super::{Member, Output};
+use crate::api::command::{NewHistory, Request};
+use crate::api::history::Fork;
 use crate::api::join::{Intent, JoinRequest, JoinResponse, MemberList, Verdict};
 use crate::api::standing::{Answer, Details, Findings, Question, Rival, Standing, Yielded};
 use crate::raft::metrics::RaftStatus;
@@ -59,6 +62,8 @@ enum Action {
     Retire(u64),
     /// A member of the same history has applied the log up to this index, and has these peer URLs for the members.
     Learn(u64, BTreeMap<u64, Vec<String>>),
+    /// Propose the entry that marks a rollback.
+    Propose(NewHistory),
 }
 
 impl Survey {
@@ -217,11 +222,13 @@ impl Survey {
             return None;
         }
         if !own.history.differs_from(other.history) {
-            return match verdict {
-                _ if own.has_yielded || other.has_yielded || other.history.id == 0 => None,
+            if own.has_yielded || other.has_yielded || other.history.id == 0 {
+                return None;
+            }
+            return judge_rollback(cx, &own, (&url, &other)).or_else(|| match verdict {
                 Verdict::Removed => retires.then_some(Action::Retire(cluster.id)),
                 _ => Some(Action::Learn(other.applied, cluster.members)),
-            };
+            });
         }
         // The machine of a member that a force has left may since have gone to any other cluster.
         let is_related = own.history.cluster_id == other.history.cluster_id;
@@ -317,10 +324,14 @@ impl Member {
         {
             Some(Action::Yield(yielded)) => self.withdraw(yielded),
             Some(Action::Retire(cluster_id)) => return self.stop(Output::Retired { cluster_id }),
+            Some(Action::Propose(history)) if !self.is_stopped => {
+                let request = Request::NewHistory(history);
+                self.proposals.propose(&self.cx, Proposer::Survey, request);
+            }
             Some(Action::Learn(applied, urls)) => {
                 self.member_discovery.handle_urls(&self.cx, applied, urls);
             }
-            None => {}
+            Some(Action::Propose(_)) | None => {}
         }
         self.survey.report(&mut self.cx);
     }
@@ -377,6 +388,45 @@ impl Member {
         };
         self.publish(&status, None);
     }
+}
+
+/// Looks for proof that a member which names the same history is in another. That happens if old volumes go on from an old
+/// membership.
+fn judge_rollback(cx: &Context, own: &Standing, (url, other): (&str, &Standing)) -> Option<Action> {
+    if own.history.id == 0 || own.membership_index == 0 {
+        return None;
+    }
+    let newest = cx.newest_membership().log_id().map_or(0, |it| it.index());
+    if cx.is_leader() && newest < other.membership_index {
+        // Usually this leader has been deposed, and the entry never commits. If it does, its quorum has missed a committed
+        // membership, and the new id lets the rules for two histories decide.
+        let fork = Fork {
+            parent: own.history.id,
+            missed_membership: other.membership_index,
+            ..Fork::default()
+        };
+        let history = NewHistory {
+            id: (cx.config.seed ^ own.history.id.rotate_left(7)).max(1),
+            fork: Some(fork.into()),
+        };
+        let is_supported = cx
+            .published
+            .cluster
+            .supports(&Request::NewHistory(history.clone()));
+        return is_supported.then_some(Action::Propose(history));
+    }
+    // In one history, a later membership has this member or has removed it.
+    let is_unknown = other.membership_index >= own.membership_index
+        && other.members.iter().all(|it| it.id != cx.id)
+        && !other.removed.contains(&cx.id);
+    (is_unknown && other.has_leader && !own.has_leader).then(|| {
+        Action::Yield(Yielded {
+            member_id: cx.id,
+            to: rival(url, other),
+            by_force: false,
+            may_have_writes: true,
+        })
+    })
 }
 
 /// The names and peer URLs of all other members that this one knows of.

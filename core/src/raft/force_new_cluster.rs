@@ -99,5 +99,6 @@ fn fork(log: &RecoveredLog, force: &Force) -> Fork {
             .map(|(term, index)| Position { term, index })
             .collect(),
         left: others.cloned().collect(),
+        missed_membership: 0,
     }
 }

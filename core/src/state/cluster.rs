@@ -114,9 +114,9 @@ impl ClusterState {
             | Request::LeaseRemaining(_) => 0,
             Request::Auth(_) | Request::Login(_) | Request::Alarm(_) => 1,
             Request::Quotas(_) => 2,
-            Request::NewHistory(_) => 3,
+            Request::NewHistory(it) if it.fork.as_deref().is_none_or(Fork::is_force) => 3,
             Request::CutOver(_) => 6,
-            Request::CopyChecked(_) => UNCHECKED_SINCE,
+            Request::NewHistory(_) | Request::CopyChecked(_) => UNCHECKED_SINCE,
         };
         self.version >= needed
     }

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use crate::api::history::Position;
+use crate::api::history::{Address, Position};
 use crate::api::join::{
     ClusterDescription, Intent, JoinRequest, JoinResponse, MemberList, Obstacle, Verdict,
 };
@@ -101,10 +101,22 @@ impl Forcer {
             writes.extend(of_this_history.map(|it| it.last_write));
         }
         let waited = now - self.began;
-        match listed.len() == 1 || 2 * survivors.len() <= listed.len() {
+        let is_lost = 2 * survivors.len() <= listed.len() && !self.may_have_quorum(&survivors);
+        match listed.len() == 1 || is_lost {
             true => (silent.is_empty() || waited >= PATIENCE).then_some(Decision::Force(writes)),
             false => (waited >= TIMEOUT).then_some(Decision::MayHaveQuorum),
         }
+    }
+
+    /// Whether these listed members are a majority of this member's cluster. New machines on the list are empty too, and
+    /// prove no loss.
+    fn may_have_quorum(&self, survivors: &BTreeSet<&str>) -> bool {
+        let survives = |member: &&Address| {
+            let mut entries = self.list().entries().filter(|it| survivors.contains(it.0));
+            entries.any(|(name, url)| member.name == name || member.is(("", url)))
+        };
+        let members = &self.own.members;
+        members.len() > 1 && 2 * members.iter().filter(survives).count() > members.len()
     }
 
     fn objection(&self, response: &JoinResponse, standing: Option<&Standing>) -> Option<Decision> {

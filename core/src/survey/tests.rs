@@ -49,6 +49,7 @@ pub(super) fn forced(parent: &Standing, letter: char, listed: &str) -> Standing 
         committed_term: 2,
         earlier: vec![Position { term: 2, index: 9 }],
         left: others.cloned().collect(),
+        missed_membership: 0,
     };
     let mut forced = standing(letter.into(), &letter.to_string(), listed);
     forced.history.cluster_id = parent.history.cluster_id;
@@ -224,4 +225,41 @@ fn of_two_survivors_with_the_flag_the_one_with_the_longer_log_is_forced() {
             );
         }
     }
+}
+
+#[test]
+fn new_machines_on_the_list_are_no_reason_to_force() {
+    let new = empty(&[("D", "d"), ("E", "e"), ("F", "f")], "abcdef");
+    let decision = about_to_force("abc", "abcdef", 9).end_round(Duration::from_secs(60), &new);
+    assert_eq!(decision, Some(Decision::MayHaveQuorum));
+}
+
+#[test]
+fn a_cluster_with_writes_does_not_yield_to_a_larger_one_that_has_none() {
+    let empty = Standing {
+        revision: 1,
+        ..standing(2, "defg", "abcdefg")
+    };
+    assert_eq!(
+        outcome(&standing(1, "abc", "abcdefg"), &empty),
+        [None, None]
+    );
+}
+
+#[test]
+fn a_rollback_yields_to_the_membership_that_it_has_missed() {
+    let mut current = standing(1, "cde", "");
+    let mut old = standing(1, "abc", "");
+    old.history.id = 2;
+    old.forks.push(Fork {
+        parent: 1,
+        missed_membership: 20,
+        ..Fork::default()
+    });
+    // This may be a follower of the old side that has yet to apply the fork.
+    current.membership_index = 19;
+    assert_eq!(outcome(&old, &current), [None, None]);
+    current.membership_index = 20;
+    assert_eq!(outcome(&old, &current), [Some(Precedence::Majority), None]);
+    assert!(!may_rejoin(&old, &current));
 }

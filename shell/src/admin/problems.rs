@@ -37,7 +37,7 @@ pub(super) fn find(overview: &OverviewResponse) -> Vec<Problem> {
     {
         return all;
     }
-    all.extend(of_histories(members));
+    all.extend(of_histories(members).or_else(|| of_leaders(members)));
     all.extend(of_quorum(members));
     all.extend(overview.alarms.iter().map(|it| of_alarm(it, overview)));
     all.extend(members.iter().filter_map(|it| of_member(it, overview)));
@@ -86,6 +86,18 @@ fn of_histories(members: &[MemberStatus]) -> Option<Problem> {
             one.name, other.name
         ),
         "One of them was started with `--force-new-cluster`, or on other data. Stop the members whose history you do not want, move their data directories aside, and add them again.",
+    ))
+}
+
+/// A member on an old volume can lead the cluster as it once was, under the same ids.
+fn of_leaders(members: &[MemberStatus]) -> Option<Problem> {
+    let mut leaders = members
+        .iter()
+        .filter(|it| it.leader == it.id && !it.has_yielded);
+    let (one, other) = (leaders.next()?, leaders.next()?);
+    Some(critical(
+        format!("{} and {} both act as the leader.", one.name, other.name),
+        "That is normal for a moment during an election. If it persists, one of them runs on an old copy of its data directory. Stop it, move that directory aside, and add it again.",
     ))
 }
 

@@ -47,6 +47,8 @@ struct Processes {
     folder: TempDir,
     /// Tells apart the restores of different snapshots.
     snapshots: u32,
+    /// The machines and numbers of the forged writes. The WAL keeps the bytes of the entry that a forgery has replaced.
+    forged: BTreeSet<(usize, u64)>,
     random: Random,
     runtime: Runtime,
     began: Instant,
@@ -66,6 +68,7 @@ impl Processes {
             links,
             folder: TempDir::new().expect("a folder"),
             snapshots: 0,
+            forged: BTreeSet::new(),
             random: Random::seeded(seed),
             runtime: single_threaded_runtime(),
             began: Instant::now(),
@@ -195,6 +198,7 @@ impl Site for Processes {
     }
 
     fn mount(&mut self, machine: usize, volume: Option<&TempDir>) {
+        self.forged.retain(|it| it.0 != machine);
         let server = &mut self.servers[machine];
         if server.data_dir().exists() {
             server.wipe();
@@ -228,7 +232,7 @@ impl Site for Processes {
     }
 
     fn forge(&mut self, machine: usize, write: u64) -> bool {
-        forge(&self.servers[machine].data_dir(), write)
+        forge(&self.servers[machine].data_dir(), write) && self.forged.insert((machine, write))
     }
 
     /// The stores are too small for a checkpoint, so every write is in the WAL, or in the snapshot of a restore.
@@ -237,6 +241,7 @@ impl Site for Processes {
         let files = |name| dir.join(name).read_dir().into_iter().flatten().flatten();
         let all = files("member/wal").chain(files("member/snap"));
         all.flat_map(|it| Vec::from_iter(careless::writes_in(&head_of(&it.path()))))
+            .filter(|it| !self.forged.contains(&(machine, *it)))
             .collect()
     }
 

@@ -23,6 +23,9 @@ pub(super) fn standing(cx: &Context, has_yielded: bool) -> Standing {
         name: it.name.clone(),
         peer_urls: it.peer_urls.clone(),
     });
+    let applied_ids = data.membership.membership().nodes().map(|it| *it.0);
+    let is_published = applied_ids.eq(published.committed_members.iter().map(|it| it.id));
+    let membership = data.membership.log_id().filter(|_| is_published);
     Standing {
         member: Address {
             id: cx.id,
@@ -46,5 +49,6 @@ pub(super) fn standing(cx: &Context, has_yielded: bool) -> Standing {
         last_write: tail.last_write,
         revision: data.state.kv().revision(),
         applied: published.applied,
+        membership_index: membership.map_or(0, |it| it.index()),
     }
 }

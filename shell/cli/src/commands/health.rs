@@ -1,5 +1,6 @@
 //! `metastore status`: prints the members and the console's diagnoses, with an exit code for health checks.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
@@ -117,7 +118,8 @@ fn merge(results: Vec<(&str, Result<OverviewResponse>)>) -> OverviewResponse {
     merged
 }
 
-/// Whether two members have different cluster ids or histories, or know one member by different processes.
+/// Whether two members have different cluster ids or histories, know one member by different processes, or have different
+/// leaders of different members.
 fn is_other_cluster(one: &OverviewResponse, other: &OverviewResponse) -> bool {
     let differ = |one: u64, other: u64| one != other && one != 0 && other != 0;
     let [one_id, other_id] = [one, other].map(|it| it.header.unwrap_or_default());
@@ -129,7 +131,16 @@ fn is_other_cluster(one: &OverviewResponse, other: &OverviewResponse) -> bool {
         let mut twins = other.members.iter().filter(|it| it.id == member.id);
         twins.any(|it| differ(it.process_id, member.process_id))
     };
+    let leader = |overview: &OverviewResponse, id| {
+        let own = overview.members.iter().find(|it| it.id == id);
+        own.map_or(0, |it| it.leader)
+    };
+    let ids = |it: &OverviewResponse| BTreeSet::from_iter(it.members.iter().map(|it| it.id));
     one_id.cluster_id != other_id.cluster_id
+        || differ(
+            leader(one, one_id.member_id),
+            leader(other, other_id.member_id),
+        ) && ids(one) != ids(other)
         || differ(
             history(one, one_id.member_id),
             history(other, other_id.member_id),

@@ -258,6 +258,28 @@ async fn running_copies_do_not_take_the_places_of_their_originals() {
 }
 
 #[tokio::test]
+async fn a_volume_from_before_its_cluster_grew_yields_with_its_writes() {
+    let mut cluster = managed(3, &[]);
+    let first = &mut cluster.members[0];
+    first.set_cluster(&only(first), "auto");
+    first.start();
+    first.stop();
+    let old = first.data_dir().with_file_name("old");
+    copy_directory(&first.data_dir(), &old);
+    cluster.set_initial_clusters("auto");
+    cluster.start();
+    has_voters(&cluster.members[0], 3).await;
+    let first = &mut cluster.members[0];
+    first.stop();
+    first.wipe();
+    copy_directory(&old, &first.data_dir());
+    writes(&cluster.members[1], "main").await;
+    cluster.members[0].spawn();
+    yields(&mut cluster.members[0], "has the better claim").await;
+    assert!(has(&cluster.members[1], "main").await);
+}
+
+#[tokio::test]
 async fn status_is_unhealthy_for_endpoints_of_two_clusters_or_of_a_copy() {
     let [mut original, mut copy, mut other] = [(); 3].map(|()| ServerProcess::metastore(&[]));
     original.start();

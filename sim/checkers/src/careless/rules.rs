@@ -114,6 +114,12 @@ pub(super) fn leaves_one_cluster(
             if one.1.history.differs_from(other.1.history) && lists(&one.1, other.0) {
                 check_pair(one, other, &serving, forks)?;
             }
+            let is_split = one.1.history == other.1.history && one.1.leader != other.1.leader;
+            if is_split && lists(&one.1, other.0) && lists(&other.1, one.0) {
+                return Err(format!(
+                    "one history has two leaders: {one:?} and {other:?}"
+                ));
+            }
         }
         has_quorum_that_serves(operator, &serving)
     });
