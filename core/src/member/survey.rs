@@ -393,7 +393,7 @@ impl Member {
 /// Looks for proof that a member which names the same history is in another. That happens if old volumes go on from an old
 /// membership.
 fn judge_rollback(cx: &Context, own: &Standing, (url, other): (&str, &Standing)) -> Option<Action> {
-    if own.history.id == 0 || own.membership_index == 0 {
+    if own.history.id == 0 || other.membership_index == 0 {
         return None;
     }
     let newest = cx.newest_membership().log_id().map_or(0, |it| it.index());
@@ -416,7 +416,7 @@ fn judge_rollback(cx: &Context, own: &Standing, (url, other): (&str, &Standing))
         return is_supported.then_some(Action::Propose(history));
     }
     // In one history, a later membership has this member or has removed it.
-    let is_unknown = other.membership_index >= own.membership_index
+    let is_unknown = other.membership_index >= newest
         && other.members.iter().all(|it| it.id != cx.id)
         && !other.removed.contains(&cx.id);
     (is_unknown && other.has_leader && !own.has_leader).then(|| {

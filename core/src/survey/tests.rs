@@ -135,7 +135,7 @@ proptest! {
     fn two_clusters_never_yield_to_each_other_and_of_two_minorities_one_does(
         members in ("a[cd]?e?", "b[cd]?e?"),
         lists in ("(abc|abcde|a|)", "(abc|abcde|b|)"),
-        revisions in (1..4_i64, 1..4_i64),
+        revisions in (2..5_i64, 2..5_i64),
         forces in (any::<bool>(), any::<bool>()),
     ) {
         let parent = standing(9, "abcde", "abcde");
@@ -209,8 +209,8 @@ fn of_two_survivors_with_the_flag_the_one_with_the_longer_log_is_forced() {
     let others = empty(&[("C", "c"), ("D", "d"), ("E", "e")], "abcde");
     for (index, winner) in [(9, "a"), (10, "b")] {
         let forcers = [
-            about_to_force("ab", "abcde", 9),
-            about_to_force("ba", "abcde", index),
+            about_to_force("abcde", "abcde", 9),
+            about_to_force("bacde", "abcde", index),
         ];
         for (name, own, url, other) in [("a", 0, "B", 1), ("b", 1, "A", 0)] {
             assert_eq!(forcers[own].end_round(Duration::ZERO, &others), None);
