@@ -113,7 +113,7 @@ fn of_quorum(members: &[MemberStatus]) -> Option<Problem> {
             format!(
                 "This member reaches {reached} of {count} voters, and a quorum needs {needed}. Its writes and linearizable reads fail."
             ),
-            "Start the other members, or check the network between the members. If they are lost permanently, restart the survivor with the highest revision once with `--force-new-cluster`.",
+            "Start the other members, or check the network between the members. If they are lost permanently, restart the survivor with the highest revision once with `--force-new-cluster`. In the state `auto`, list only that member for that start.",
         ));
     }
     members.iter().all(|it| it.leader == 0).then(|| {
@@ -263,7 +263,7 @@ fn of_desired_members(overview: &OverviewResponse) -> Vec<Problem> {
     let missing = missing.map(|name| {
         warning(
             format!("{name} is listed, but has not joined."),
-            "Start it. If it is running, its log says what it is waiting for.",
+            "Start it. If it is running, its log says what it is waiting for, or that it has yielded.",
         )
     });
     let unlisted = members

@@ -82,6 +82,9 @@ pub(crate) async fn confirm_forcing(
     let (forcer, began) = (Forcer::new(own, Duration::ZERO), Instant::now());
     let answer = forcer.answer();
     serve(config, dialer, move |_| answer.clone())?;
+    tracing::info!(
+        "--force-new-cluster: asking the listed members for up to ten seconds whether they have data"
+    );
     loop {
         let round =
             join::ask_all(forcer.question(), dialer, config.election_timeout, |_| true).await;

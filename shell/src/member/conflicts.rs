@@ -77,12 +77,12 @@ impl Conflicts {
         let serving = findings.serving.iter().map(|it| Problem {
             is_critical: true,
             what: format!("{} has found a second cluster that acknowledges writes: {}.", self.name, rival(it)),
-            remedy: "If neither has yielded within seconds, choose one. Stop the members of the other, move their data directories aside, and add them again. If both are meant to run, as in a drill, take them off each other's lists, or keep them from reaching each other.".into(),
+            remedy: "If neither has yielded within seconds, choose one. Stop the members of the other, save their writes with `metastore snapshot export`, move their data directories aside, and let them join again. If both are meant to run, as in a drill, take them off each other's lists, or keep them from reaching each other.".into(),
         });
         let stopped = findings.stopped.iter().map(|it| Problem {
             is_critical: false,
             what: format!("{} has found the data of another cluster: {}, which does not serve.", self.name, rival(it)),
-            remedy: "That member's log says whether it has writes to save. To bring it into this cluster, move its data directory aside and add it again.".into(),
+            remedy: "It may have writes that this cluster lacks. Stop it, save them with `metastore snapshot export`, move its data directory aside, and let it join again.".into(),
         });
         let callers = findings.callers.iter().map(|it| Problem {
             is_critical: false,
@@ -94,15 +94,15 @@ impl Conflicts {
 
     fn of_yielded(&self, yielded: &Yielded) -> Problem {
         let reason = match yielded.by_force {
-            true => "which was started with --force-new-cluster",
-            false => "which has the better claim to the listed members",
+            true => "That cluster was started with --force-new-cluster",
+            false => "That cluster has the better claim to the listed members",
         };
         let writes = match yielded.may_have_writes {
             true => {
-                "It keeps its data, which may have acknowledged writes that the other cluster lacks."
+                "This member keeps its data, which may have acknowledged writes that the other cluster lacks."
             }
             false => {
-                "It keeps its data, and has acknowledged no write since the force or the restore."
+                "This member keeps its data, and has acknowledged no write since the force or the restore."
             }
         };
         let (join, alone) = match self.is_managed {
@@ -122,7 +122,7 @@ impl Conflicts {
         Problem {
             is_critical: true,
             what: format!(
-                "{} has yielded, and refuses all clients: {}, {reason}. {writes}",
+                "{} has yielded, and refuses all clients: {}. {reason}. {writes}",
                 self.name,
                 rival(&yielded.to)
             ),
@@ -137,7 +137,7 @@ impl Conflicts {
 fn rival(Rival { name, url, history }: &Rival) -> String {
     let History { cluster_id, id } = history;
     format!(
-        "{} at {} is in cluster {cluster_id:x} with the history {id:x}",
+        "{} at {} is in cluster {cluster_id:x} with the history {id:016x}",
         name.escape_debug(),
         url.escape_debug()
     )

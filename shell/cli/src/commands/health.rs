@@ -16,7 +16,7 @@ use super::{positive_duration, text};
 
 /// Print the health of the cluster and what is wrong with it
 ///
-/// It asks every endpoint, and each of those asks the members that it knows. The exit code is 1 if no member answers, a linearizable read fails, or there is a critical problem.
+/// Unlike other commands, it asks every endpoint, and each of those asks the members that it knows. The exit code is 1 if no member answers, a linearizable read fails, or there is a critical problem.
 #[derive(clap::Args)]
 pub(super) struct Health {
     /// The output format
@@ -106,13 +106,14 @@ fn merge(results: Vec<(&str, Result<OverviewResponse>)>) -> OverviewResponse {
     for (endpoint, other) in others.iter().filter(|it| is_other_cluster(first, &it.1)) {
         problems.push(critical(
             format!("{first_endpoint} and {endpoint} belong to different clusters, or to copies of one, so they do not serve the same data."),
-            "If that is intended, never give a client both endpoints. Otherwise run this command for each endpoint alone, and replace the members of the cluster that you do not want.",
+            "If that is intended, never give a client both endpoints. Otherwise run this command for each endpoint alone, and follow its advice for the cluster that you do not want.",
         ));
         let members = other.members.iter();
         problems.extend(members.flat_map(|it| &it.problems).cloned());
     }
     let mut merged = first.clone();
-    problems.retain(|it| !merged.problems.contains(it));
+    let mut seen = BTreeSet::from_iter(first.problems.iter().map(|it| it.what.clone()));
+    problems.retain(|it| seen.insert(it.what.clone()));
     merged.problems.splice(..0, problems);
     merged.problems.sort_by_key(|it| !it.is_critical);
     merged
