@@ -141,7 +141,7 @@ fn is_forced_relative(own: &Standing, other: &Standing) -> bool {
 fn rank(one: &Standing, other: &Standing) -> Ordering {
     let key = |it: &Standing| {
         let revision = (it.members.len() == 1).then_some(it.revision);
-        (it.members.len(), revision, it.history)
+        (it.revision > 1, it.members.len(), revision, it.history)
     };
     key(one).cmp(&key(other))
 }

@@ -108,15 +108,15 @@ impl Forcer {
         }
     }
 
-    /// Whether these listed members are a majority of this member's cluster. New machines on the list are empty too, and
-    /// prove no loss.
+    /// Whether most members of this member's cluster may still have their data. New machines on the list are empty too, and so
+    /// are retired ones, but they prove no loss.
     fn may_have_quorum(&self, survivors: &BTreeSet<&str>) -> bool {
-        let survives = |member: &&Address| {
-            let mut entries = self.list().entries().filter(|it| survivors.contains(it.0));
-            entries.any(|(name, url)| member.name == name || member.is(("", url)))
+        let is_lost = |member: &&Address| {
+            let mut lost = self.list().entries().filter(|it| !survivors.contains(it.0));
+            lost.any(|(name, url)| member.name == name || member.is(("", url)))
         };
         let members = &self.own.members;
-        members.len() > 1 && 2 * members.iter().filter(survives).count() > members.len()
+        members.len() > 1 && 2 * members.iter().filter(is_lost).count() < members.len()
     }
 
     fn objection(&self, response: &JoinResponse, standing: Option<&Standing>) -> Option<Decision> {

@@ -228,22 +228,29 @@ fn of_two_survivors_with_the_flag_the_one_with_the_longer_log_is_forced() {
 }
 
 #[test]
-fn new_machines_on_the_list_are_no_reason_to_force() {
-    let new = empty(&[("D", "d"), ("E", "e"), ("F", "f")], "abcdef");
-    let decision = about_to_force("abc", "abcdef", 9).end_round(Duration::from_secs(60), &new);
-    assert_eq!(decision, Some(Decision::MayHaveQuorum));
+fn new_or_retired_machines_on_the_list_are_no_reason_to_force() {
+    for listed in ["abcdef", "adef"] {
+        let others = empty(&[("D", "d"), ("E", "e"), ("F", "f")], listed);
+        let decision = about_to_force("abc", listed, 9).end_round(Duration::from_secs(60), &others);
+        assert_eq!(decision, Some(Decision::MayHaveQuorum), "{listed}");
+    }
 }
 
 #[test]
-fn a_cluster_with_writes_does_not_yield_to_a_larger_one_that_has_none() {
-    let empty = Standing {
-        revision: 1,
-        ..standing(2, "defg", "abcdefg")
-    };
-    assert_eq!(
-        outcome(&standing(1, "abc", "abcdefg"), &empty),
-        [None, None]
-    );
+fn a_cluster_with_writes_does_not_yield_to_one_that_has_none() {
+    for (new, listed, expected) in [
+        ("defg", "abcdefg", None),
+        ("def", "abcdef", Some(Precedence::Majority)),
+    ] {
+        let empty = Standing {
+            revision: 1,
+            ..standing(2, new, listed)
+        };
+        assert_eq!(
+            outcome(&standing(1, "abc", listed), &empty),
+            [None, expected]
+        );
+    }
 }
 
 #[test]
