@@ -138,7 +138,8 @@ async fn only_one_of_two_survivors_with_the_flag_is_forced() {
         .iter_mut()
         .for_each(|it| it.set_extra_flags(FORCE));
     cluster.members.iter_mut().for_each(ServerProcess::spawn);
-    logs(&cluster.members[0], "takes effect on \\\"m2\\\"").await;
+    logs(&cluster.members[0], "ignoring --force-new-cluster").await;
+    logs(&cluster.members[1], "forced a new cluster").await;
     cluster
         .members
         .iter_mut()
@@ -208,7 +209,13 @@ async fn a_member_that_was_restored_beside_its_cluster_yields_and_is_not_joined(
     restored.spawn();
     yields(restored, "has acknowledged no write").await;
     writes(b, "still").await;
-    assert_eq!(status(b, "").1["health"], "degraded");
+    // The leader learns of the yield in its next round.
+    eventually("no critical problem", async || {
+        let report = status(b, "").1;
+        let is_degraded = report["health"] == "degraded";
+        is_degraded.then_some(()).ok_or(report.to_string())
+    })
+    .await;
     a.kill();
     a.wipe();
     a.spawn();
