@@ -28,7 +28,7 @@ enum Arrival {
     Message(Sender, PeerMessage),
     Undelivered(PeerMessage),
     Question(Call, Arc<Question>),
-    Answer(Call, Option<Answer>),
+    Answer(Call, Option<Box<Answer>>),
 }
 
 /// What a handshake says.
@@ -223,24 +223,17 @@ impl Machines<'_> {
                 };
                 self.handle(at, Input::Question(Question::clone(&question).into()));
                 let delay = self.call_delay();
-                self.post(call.from, delay, Arrival::Answer(call, Some(answer)));
+                self.post(call.from, delay, Arrival::Answer(call, Some(answer.into())));
             }
             Arrival::Answer(Call { round, url, .. }, answer) => match &mut process.round {
                 Some((current, open, answers)) if *current == round => {
-                    answers.extend(answer.map(|it| (url, it)));
+                    answers.extend(answer.map(|it| (url, *it)));
                     *open -= 1;
                     if *open == 0 {
                         self.end_round(at);
                     }
                 }
-                _ => self.handle(
-                    at,
-                    Input::Answer {
-                        round,
-                        url,
-                        answer: answer.map(Box::new),
-                    },
-                ),
+                _ => self.handle(at, Input::Answer { round, url, answer }),
             },
         }
     }

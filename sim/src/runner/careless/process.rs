@@ -25,12 +25,15 @@ const PAUSE: Duration = Duration::from_millis(250);
 /// After this time, a member opens its client port although it is not ready.
 const READY_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// The answers of a round, each with the URL that was dialled.
+type Answers = Vec<(String, Answer)>;
+
 pub(super) struct Process {
     pub(super) id: u64,
     pub(super) role: Role,
     pub(super) wakes_at: Option<Duration>,
     /// The number of the round that a joiner or a forcer is in, the calls that are still open, and the answers.
-    pub(super) round: Option<(u64, usize, Vec<(String, Answer)>)>,
+    pub(super) round: Option<(u64, usize, Answers)>,
     /// The directory ids that its handshakes list, and the processes whose handshake it has received.
     pub(super) directories: Directories,
     pub(super) greeted_by: BTreeSet<u64>,
