@@ -357,7 +357,7 @@ impl State {
         let before = self.members.insert(attributes.member_id, attributes);
         let is_changed = before.is_none_or(|it| it.member_list != list);
         self.cluster
-            .update_desired_list(list, is_changed, &self.members);
+            .update_desired_list(list, is_changed, &self.members, &self.learners);
         self.cluster.raise_version(&self.members);
         self.update_limits();
         Ok(CommandResponse::MemberAnnounced)

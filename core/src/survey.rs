@@ -50,7 +50,7 @@ pub fn may_rejoin(own: &Standing, winner: &Standing) -> bool {
     is_covered || write == Position::default()
 }
 
-/// Whether the members of a cluster are a majority of its list. A cluster without a list always is.
+/// Whether the voters of a cluster are a majority of its list. A cluster without a list always is.
 pub fn has_majority(cluster: &Standing) -> bool {
     cluster.list.is_empty() || is_majority_of(cluster, MemberList(&cluster.list))
 }
@@ -58,8 +58,8 @@ pub fn has_majority(cluster: &Standing) -> bool {
 fn is_majority_of(cluster: &Standing, list: MemberList<'_>) -> bool {
     let is_member = |name: &&str| {
         let has_url = |urls: &[String]| list.urls_of(name).iter().any(|it| urls.contains(it));
-        let mut members = cluster.members.iter();
-        members.any(|it| it.name == *name || has_url(&it.peer_urls))
+        let mut voters = cluster.voters();
+        voters.any(|it| it.name == *name || has_url(&it.peer_urls))
     };
     let names = list.names();
     2 * names.iter().copied().filter(is_member).count() > names.len()
@@ -75,19 +75,14 @@ fn has_left(forced: &Standing, old: &Standing) -> bool {
         let mut addresses = old.addresses();
         addresses.any(|address| forced.members.iter().any(|it| it.is(address)))
     };
-    let has_gone_on = |fork: &Fork| match fork.overrides == old.history.id {
-        true => Some(old.members.len() > 1),
-        false if is_related && fork.parent == old.history.id => {
-            Some(old.removed.contains(&fork.member_id))
+    let binds = |fork: &Fork| match fork.overrides == old.history.id {
+        true => old.voters().count() == 1 || is_listed(),
+        false => {
+            let is_member = !old.removed.contains(&fork.member_id);
+            is_related && fork.parent == old.history.id && (is_member || is_listed())
         }
-        false => None,
     };
-    let mut forks = forced
-        .forks
-        .iter()
-        .filter(|it| it.is_force())
-        .filter_map(has_gone_on);
-    old.history.id != 0 && forks.any(|has_gone_on| !has_gone_on || is_listed())
+    old.history.id != 0 && forced.forks.iter().any(|it| it.is_force() && binds(it))
 }
 
 /// Whether `own` goes on from old volumes, and `other` has the membership that those have missed.
@@ -100,7 +95,7 @@ fn is_rollback_of(own: &Standing, other: &Standing) -> bool {
 
 fn has_weaker_claim(own: &Standing, other: &Standing) -> bool {
     // The index of a membership is only a hint at which side is the old one, so the sizes come first.
-    let size = |it: &Standing| (has_majority(it), it.members.len());
+    let size = |it: &Standing| (has_majority(it), it.voters().count());
     if is_rollback_of(own, other) {
         return size(own) <= size(other);
     }
@@ -140,8 +135,9 @@ fn is_forced_relative(own: &Standing, other: &Standing) -> bool {
 /// revision never falls on one member, but a follower's may be behind that of its leader.
 fn rank(one: &Standing, other: &Standing) -> Ordering {
     let key = |it: &Standing| {
+        let size = (it.voters().count(), it.members.len());
         let revision = (it.members.len() == 1).then_some(it.revision);
-        (it.revision > 1, it.members.len(), revision, it.history)
+        (it.revision > 1, size, revision, it.history)
     };
     key(one).cmp(&key(other))
 }

@@ -84,6 +84,9 @@ pub struct Standing {
     /// The index of the entry that `members` come from, or 0 if it is not known.
     #[prost(uint64, tag = "13")]
     pub membership_index: u64,
+    /// The ids of those `members` that are learners.
+    #[prost(fixed64, repeated, tag = "14")]
+    pub learners: Vec<u64>,
 }
 
 impl Standing {
@@ -98,6 +101,12 @@ impl Standing {
         MemberList(&self.list)
             .entries()
             .chain(self.members.iter().flat_map(Address::entries))
+    }
+
+    /// The committed voters. Only they support a claim, because a learner may never have started.
+    pub fn voters(&self) -> impl Iterator<Item = &Address> {
+        let members = self.members.iter();
+        members.filter(|it| !self.learners.contains(&it.id))
     }
 
     /// The names and peer URLs of the members that its forks have left.
@@ -153,4 +162,8 @@ pub struct Findings {
     pub stopped: Vec<Rival>,
     /// The members of other histories that have recently called, and that list this member. Their claims are unverified.
     pub callers: Vec<Rival>,
+    /// The names of the members that act as leaders, and whose logs lack entries that this member has.
+    pub refused_leaders: Vec<String>,
+    /// The peer URL at which another process with this member's id has answered. This one then runs on a copy.
+    pub original: Option<String>,
 }

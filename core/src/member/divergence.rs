@@ -3,7 +3,8 @@
 //! An applied entry is committed, so every later leader has it, provided that no disk loses acknowledged writes. If
 //! disks do lose writes, or are replaced with older copies, a quorum may continue without entries that other members
 //! have applied. Raft does not detect this: the member would follow the new leader and serve a different history than
-//! its peers. The member therefore stops immediately. Its disk may hold the only copy of the lost entries.
+//! its peers. The member therefore stops, unless the leader is that of an old membership (`survey/refusals.rs`). Its disk may
+//! hold the only copy of the lost entries.
 //!
 //! A member does not always know that its last entries are committed, because the client may get its response before
 //! the commit index reaches this member or its disk. Normally, a leader that lacks those entries proves that they were

@@ -202,8 +202,11 @@ impl Member {
             _ => {}
         }
         if let Request::Append(append) | Request::AppendInOrder(append) = &request {
+            if self.refuses((from, append.vote), call) {
+                return;
+            }
             if let Err(last) = check_append(&self.cx, self.sender(from), append) {
-                return self.stop(*last);
+                return self.handle_divergence((from, append.vote), call, last);
             }
             if self.handle_leader_message(append.vote) {
                 self.report_stall(from, append);
@@ -236,10 +239,14 @@ impl Member {
     }
 
     fn handle_chunk(&mut self, from: u64, call: u64, chunk: Chunk) {
-        self.handle_leader_message(chunk.vote());
+        let vote = chunk.vote();
+        if self.refuses((from, vote), call) {
+            return;
+        }
+        self.handle_leader_message(vote);
         let (cx, leader) = (&self.cx, self.sender(from));
         if let Err(last) = self.snapshot_install.handle_chunk(cx, leader, call, chunk) {
-            self.stop(*last);
+            self.handle_divergence((from, vote), call, last);
         }
     }
 

@@ -7,12 +7,14 @@
 //!
 //! A member that yields leaves raft for good and refuses all clients, but it keeps asking and answering.
 
+mod refusals;
 mod standing;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use self::refusals::Refusals;
 use self::standing::{own_list, standing};
 use super::context::Context;
 use super::pending_proposals::Proposer;
@@ -21,7 +23,10 @@ use crate::api::command::{NewHistory, Request};
 use crate::api::history::Fork;
 use crate::api::join::{Intent, JoinRequest, JoinResponse, MemberList, Verdict};
 use crate::api::standing::{Answer, Details, Findings, Question, Rival, Standing, Yielded};
+use crate::raft::RESTORED_INDEX;
 use crate::raft::metrics::RaftStatus;
+use crate::raft::network::Reply;
+use crate::raft::types::Vote;
 use crate::survey::{Precedence, has_majority, may_rejoin, must_yield};
 
 /// The members that a force has left may be gone for good. A cluster that has grown again asks them once in this many rounds.
@@ -51,6 +56,11 @@ pub(super) struct Survey {
     hinted: BTreeSet<String>,
     /// The URLs of the first round that have neither answered nor failed.
     awaited: BTreeSet<String>,
+    refusals: Refusals,
+    /// Whether the membership has other URLs for this member than it advertises, so that it may be a copy.
+    is_elsewhere: bool,
+    /// The URL at which its original has answered, with the round.
+    original: Option<(u64, String)>,
     yielded: Option<Yielded>,
     findings: Arc<Findings>,
 }
@@ -68,7 +78,6 @@ enum Action {
 
 impl Survey {
     pub(super) fn new(cx: &Context) -> Self {
-        let stored = cx.config.survey.yielded.clone();
         Self {
             round: 0,
             began: None,
@@ -77,7 +86,10 @@ impl Survey {
             callers: Vec::new(),
             hinted: BTreeSet::new(),
             awaited: BTreeSet::new(),
-            yielded: stored.filter(|it| it.member_id == cx.id),
+            refusals: Refusals::default(),
+            is_elsewhere: false,
+            original: None,
+            yielded: cx.config.survey.yielded.clone(),
             findings: Arc::default(),
         }
     }
@@ -107,7 +119,7 @@ impl Survey {
         }
     }
 
-    /// When the next round is due. A member that knows no other address has no rounds.
+    /// When the next round is due. A member that knows no other address has only the first.
     fn next_round(&self, cx: &Context) -> Option<Duration> {
         let (published, interval) = (&cx.published, cx.config.election_timeout);
         let has_addresses = published.members.len() > 1
@@ -115,8 +127,10 @@ impl Survey {
             || !published.cluster.desired_list.is_empty()
             || !published.cluster.encoded_forks.is_empty();
         let pause = interval / if self.hinted.is_empty() { 1 } else { 8 };
-        let is_needed = has_addresses || !self.callers.is_empty() || !self.rivals.is_empty();
-        is_needed.then(|| self.began.map_or(Duration::ZERO, |at| at + pause))
+        let has_findings = !self.callers.is_empty() || !self.rivals.is_empty();
+        let is_needed = has_addresses || has_findings || self.is_elsewhere;
+        let after = |at| is_needed.then(|| at + pause);
+        self.began.map_or(Some(Duration::ZERO), after)
     }
 
     /// Begins a round if one is due, and returns whether it did.
@@ -133,6 +147,11 @@ impl Survey {
         self.outranked
             .retain(|url, _| self.rivals.contains_key(url));
         self.callers.retain(|(called, _)| is_recent(*called));
+        self.original.take_if(|(asked, _)| !is_recent(*asked));
+        self.refusals.forget_silent(round);
+        let mut members = cx.published.members.iter().filter(|it| it.id == cx.id);
+        self.is_elsewhere = !own.member.peer_urls.is_empty()
+            && members.any(|it| !it.peer_urls.iter().any(|url| own.is_at(url)));
         let urls = self.urls_to_ask(cx, &own);
         self.hinted.clear();
         if round == 1 && !has_majority(&own) {
@@ -155,7 +174,13 @@ impl Survey {
         // A follower relies on its leader to ask the members that do not follow it.
         let active = cx.is_leader().then(|| cx.followers().active);
         let follows = |id| own.has_leader && active.as_ref().is_none_or(|it| it.contains(&id));
-        let following = own.members.iter().filter(|it| follows(it.id));
+        // The copy of a sole voter has a leader too.
+        let is_doubted = |id| match id == cx.id {
+            true => self.is_elsewhere && own.voters().count() == 1,
+            false => self.refusals.contains(id),
+        };
+        let members = own.members.iter();
+        let following = members.filter(|it| follows(it.id) && !is_doubted(it.id));
         let following = BTreeSet::from_iter(following.flat_map(|it| &it.peer_urls).map(|it| &**it));
         let asks_left = own.members.len() == 1 || self.round % LEFT_ROUNDS == 1;
         let is_due = |url: &&str| {
@@ -168,13 +193,12 @@ impl Survey {
     }
 
     /// Takes note of a caller from another history.
-    fn handle_call(&mut self, cx: &Context, caller: &Standing) {
-        let own = standing(cx, self.has_yielded());
+    fn handle_call(&mut self, cx: &Context, own: &Standing, caller: &Standing) {
         if !own.history.differs_from(caller.history) {
             return;
         }
         let mut is_known = false;
-        for (_, url) in addresses(cx, &own).filter(|it| caller.member.is(*it)) {
+        for (_, url) in addresses(cx, own).filter(|it| caller.member.is(*it)) {
             is_known = true;
             if !self.rivals.contains_key(url) {
                 self.hinted.insert(url.to_owned());
@@ -205,6 +229,7 @@ impl Survey {
             return None;
         }
         self.rivals.remove(&url);
+        self.original.take_if(|it| it.1 == url);
         let was_awaited = self.awaited.remove(&url);
         let Answer { response, details } = answer?;
         let JoinResponse::Member(cluster, verdict) = response else {
@@ -214,14 +239,23 @@ impl Survey {
         // The peers in its own log cannot tell a member of its removal, if all of them were replaced while it was down.
         let retires = verdict == Verdict::Removed && !own.has_leader && !own_list(cx).is_empty();
         let Some(other) = details.standing else {
-            // Release 0.2.0 names no history.
+            // Release 0.2.0 names neither itself nor its history.
+            for member in own.members.iter().filter(|it| it.peer_urls.contains(&url)) {
+                self.refusals.handle_answer(member.id, &own, None);
+            }
             let is_removed = retires && !own.has_yielded && cluster.id == own.history.cluster_id;
             return is_removed.then_some(Action::Retire(cluster.id));
         };
         if !addresses(cx, &own).any(|it| it.1 == url && other.member.is(it)) {
             return None;
         }
+        self.refusals
+            .handle_answer(other.member.id, &own, Some(&other));
         if !own.history.differs_from(other.history) {
+            if other.member.id == cx.id {
+                self.original = Some((round, url));
+                return None;
+            }
             if own.has_yielded || other.has_yielded || other.history.id == 0 {
                 return None;
             }
@@ -279,11 +313,15 @@ impl Survey {
             let found = found.filter(|(_, (_, it))| it.has_leader == has_leader);
             found.map(|(url, (_, it))| rival(url, it)).collect()
         };
+        let members = cx.published.members.iter();
+        let refused = members.filter(|it| self.refusals.contains(it.id));
         let findings = Findings {
             yielded: self.yielded.clone(),
             serving: rivals(true),
             stopped: rivals(false),
             callers: self.callers.iter().map(|it| it.1.clone()).collect(),
+            refused_leaders: refused.map(|it| it.name.clone()).collect(),
+            original: self.original.as_ref().map(|it| it.1.clone()),
         };
         if findings != *self.findings {
             self.findings = findings.into();
@@ -305,10 +343,11 @@ impl Member {
     }
 
     pub(super) fn handle_question(&mut self, Question { request, details }: Question) {
+        let own = standing(&self.cx, self.survey.has_yielded());
         if let Some(caller) = &details.standing {
-            self.survey.handle_call(&self.cx, caller);
+            self.survey.handle_call(&self.cx, &own, caller);
         }
-        let is_for_others = |it| standing(&self.cx, false).history.differs_from(it);
+        let is_for_others = |it| own.history.differs_from(it);
         if !self.is_stopped
             && !details.addressee.is_some_and(is_for_others)
             && let Some(change) = self.reconciler.handle_request(&self.cx, request)
@@ -334,6 +373,32 @@ impl Member {
             Some(Action::Propose(_)) | None => {}
         }
         self.survey.report(&mut self.cx);
+    }
+
+    /// Handles call number `call` of a leader that lacks entries of this member. `last` says so.
+    pub(super) fn handle_divergence(&mut self, leader: (u64, Vote), call: u64, last: Box<Output>) {
+        // Without an earlier membership, the leader was elected by the current voters.
+        let applied = *self.cx.state_machine.borrow().membership.log_id();
+        if applied.is_none_or(|it| it.index() <= RESTORED_INDEX) {
+            return self.stop(*last);
+        }
+        self.survey.refusals.add(leader, last, self.survey.round);
+        self.survey.report(&mut self.cx);
+        self.refuses(leader, call);
+    }
+
+    /// Returns whether this leader is known to have diverged. Its call has then been handled.
+    pub(super) fn refuses(&mut self, leader: (u64, Vote), call: u64) -> bool {
+        let survey = &mut self.survey;
+        match survey.refusals.handle_message(leader, survey.round) {
+            refusals::Verdict::Accept => return false,
+            refusals::Verdict::Stop(last) => self.stop(*last),
+            refusals::Verdict::Refuse => {
+                let reply = Reply::Failed("the leader lacks entries of this member".into());
+                self.cx.outbox.borrow_mut().reply(leader.0, call, reply);
+            }
+        }
+        true
     }
 
     /// Begins a round if one is due. A corrupt member retires only then, so that it can first hand over its leadership.

@@ -6,6 +6,7 @@ use openraft::EntryPayload;
 use openraft::entry::RaftEntry;
 
 use super::log_storage::{LogStorage, RecoveredLog};
+use super::membership::learners;
 use super::state_machine::{StateMachineData, decode_metadata};
 use super::types::{Entry, LogId};
 use crate::api::command::Request;
@@ -88,6 +89,7 @@ pub fn standing_of(log: &RecoveredLog, metadata: Option<&[u8]>) -> Result<Standi
         history: History { cluster_id: 0, id },
         removed,
         members: members.collect(),
+        learners: learners(membership).collect(),
         forces_from: Some(Position { term, index }),
         last_write: position(last_write(&log.entries).max(log.purged)),
         ..Standing::default()

@@ -10,7 +10,7 @@
 //!   that an old log still replays to the same state.
 //! - A member stops if the cluster version is higher than its own.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use metastore_proto::etcdserverpb::AlarmType;
@@ -31,11 +31,11 @@ use crate::api::history::{Fork, Forks};
 /// | 4 | 0.2 | large values do not count against the memory quota; value files and their repair |
 /// | 5 | 0.2 | the desired list of members |
 /// | 6 | 0.2 | the cut-over of a migration; the marker `member/snap/db`; followers confirm their own reads |
-/// | 7 | unreleased | forks record what they leave; an added member is unchecked at first |
+/// | 7 | unreleased | forks record what they leave; an added member is unchecked at first; a learner cannot block a new list |
 pub const VERSION: u32 = 7;
 
-/// The first cluster version with [`ClusterState::unchecked`].
-const UNCHECKED_SINCE: u32 = 7;
+/// The first cluster version with the survey's entries, and with [`ClusterState::unchecked`].
+const SURVEY_SINCE: u32 = 7;
 
 /// The number of forks that are remembered. A forgotten `--force-new-cluster` adds one at every start.
 const FORKS_MAX: usize = 16;
@@ -95,7 +95,7 @@ impl ClusterState {
 
     /// Records members that will copy their state from a leader.
     pub(super) fn add_unchecked(&mut self, ids: impl Iterator<Item = u64>) {
-        if self.version >= UNCHECKED_SINCE {
+        if self.version >= SURVEY_SINCE {
             self.unchecked.extend(ids);
         }
     }
@@ -116,7 +116,7 @@ impl ClusterState {
             Request::Quotas(_) => 2,
             Request::NewHistory(it) if it.fork.as_deref().is_none_or(Fork::is_force) => 3,
             Request::CutOver(_) => 6,
-            Request::NewHistory(_) | Request::CopyChecked(_) => UNCHECKED_SINCE,
+            Request::NewHistory(_) | Request::CopyChecked(_) => SURVEY_SINCE,
         };
         self.version >= needed
     }
@@ -144,15 +144,20 @@ impl ClusterState {
     }
 
     /// Adopts the list that a member has just published, if a majority of the members have it. An unchanged list needs all
-    /// of them, because stale lists can be a majority while another member is being replaced.
+    /// of them, because stale lists can be a majority while another member is being replaced. A learner with another list
+    /// does not count: it may be gone for good, and only the new list can remove or replace it.
     pub(super) fn update_desired_list(
         &mut self,
         list: String,
         is_changed: bool,
         members: &BTreeMap<u64, MemberAttributes>,
+        learners: &BTreeSet<u64>,
     ) {
+        let may_object = |id| self.version < SURVEY_SINCE || !learners.contains(id);
         let agreeing = members.values().filter(|it| it.member_list == list).count();
-        if agreeing == members.len() || is_changed && 2 * agreeing > members.len() {
+        let others = members.iter().filter(|it| it.1.member_list != list);
+        let objecting = others.filter(|it| may_object(it.0)).count();
+        if objecting == 0 || is_changed && agreeing > objecting {
             self.desired_list = list;
         }
     }
@@ -240,6 +245,27 @@ mod tests {
         state.remove_members(0, &[5, 3]);
         assert_eq!(publish(&mut state, 1, "old"), "new");
         assert_eq!(publish(&mut state, 6, "new"), "new");
+    }
+
+    #[test]
+    fn a_learner_neither_blocks_nor_dictates_the_list() {
+        // Release 0.2.0 applies its entries as it always did.
+        for (version, expected) in [(6, "old"), (7, "new")] {
+            let mut state = State::new();
+            state.set_learners([2].into());
+            for (member_id, list) in [(1, "old"), (2, "stale"), (1, "new")] {
+                assert_ne!(state.cluster.desired_list, "stale");
+                let attributes = MemberAttributes {
+                    member_id,
+                    version,
+                    directory_id: member_id,
+                    member_list: list.into(),
+                    ..MemberAttributes::default()
+                };
+                state.publish(&attributes).unwrap();
+            }
+            assert_eq!(state.cluster.desired_list, expected);
+        }
     }
 
     #[test]

@@ -108,15 +108,15 @@ impl Forcer {
         }
     }
 
-    /// Whether most members of this member's cluster may still have their data. New machines on the list are empty too, and so
+    /// Whether most voters of this member's cluster may still have their data. New machines on the list are empty too, and so
     /// are retired ones, but they prove no loss.
     fn may_have_quorum(&self, survivors: &BTreeSet<&str>) -> bool {
         let is_lost = |member: &&Address| {
             let mut lost = self.list().entries().filter(|it| !survivors.contains(it.0));
             lost.any(|(name, url)| member.name == name || member.is(("", url)))
         };
-        let members = &self.own.members;
-        members.len() > 1 && 2 * members.iter().filter(is_lost).count() < members.len()
+        let voters = self.own.voters().count();
+        voters > 1 && 2 * self.own.voters().filter(is_lost).count() < voters
     }
 
     fn objection(&self, response: &JoinResponse, standing: Option<&Standing>) -> Option<Decision> {

@@ -96,6 +96,18 @@ fn only_a_minority_yields_to_an_unrelated_cluster_and_only_to_one_with_a_quorum(
 }
 
 #[test]
+fn learners_do_not_make_a_majority() {
+    let restored = Standing {
+        learners: vec!['b'.into(), 'c'.into()],
+        ..standing(2, "abc", "abc")
+    };
+    assert_eq!(
+        outcome(&restored, &standing(1, "bac", "abc")),
+        [Some(Precedence::Majority), None]
+    );
+}
+
+#[test]
 fn a_cluster_does_not_yield_to_one_that_was_bootstrapped_on_its_new_machines() {
     assert_eq!(
         outcome(&standing(1, "a", "abc"), &standing(2, "b", "b")),

@@ -85,7 +85,7 @@ fn of_histories(members: &[MemberStatus]) -> Option<Problem> {
             "{} and {} have different histories, so they do not serve the same data.",
             one.name, other.name
         ),
-        "One of them was started with `--force-new-cluster`, or on other data. Stop the members whose history you do not want, move their data directories aside, and add them again.",
+        "One of them was started with `--force-new-cluster`, or on other data. Stop the members whose history you do not want, save their writes with `metastore snapshot export`, move their data directories aside, and add them again.",
     ))
 }
 
@@ -97,7 +97,7 @@ fn of_leaders(members: &[MemberStatus]) -> Option<Problem> {
     let (one, other) = (leaders.next()?, leaders.next()?);
     Some(critical(
         format!("{} and {} both act as the leader.", one.name, other.name),
-        "That is normal for a moment during an election. If it persists, one of them runs on an old copy of its data directory. Stop it, move that directory aside, and add it again.",
+        "That is normal for a moment during an election. If it persists, one of them runs on an old copy of its data directory. Stop it, save its writes with `metastore snapshot export`, move that directory aside, and add it again.",
     ))
 }
 

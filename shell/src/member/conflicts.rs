@@ -89,7 +89,18 @@ impl Conflicts {
             what: format!("Another cluster counts {} among its members: {}.", self.name, rival(it)),
             remedy: "Check that clients do not use both. If this member was restored alone, replace either it or the others. Otherwise take it off that cluster's list.".into(),
         });
-        serving.chain(stopped).chain(callers).collect()
+        let refused = findings.refused_leaders.iter().map(|it| Problem {
+            is_critical: true,
+            what: format!("{} refuses {} as its leader, because that member lacks committed entries.", self.name, it.escape_debug()),
+            remedy: "It probably runs on an old copy of its data directory. Unless it yields within seconds, stop it, save its writes with `metastore snapshot export`, move that directory aside, and let it join again.".into(),
+        });
+        let original = findings.original.iter().map(|it| Problem {
+            is_critical: true,
+            what: format!("{} runs on a copy of the data directory of the member at {}, which is running too. They do not serve the same data.", self.name, it.escape_debug()),
+            remedy: "Never give a client both endpoints. Stop this copy, or for a drill restart it once with `--force-new-cluster` and only itself in its list.".into(),
+        });
+        let critical = serving.chain(refused).chain(original);
+        critical.chain(stopped).chain(callers).collect()
     }
 
     fn of_yielded(&self, yielded: &Yielded) -> Problem {

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use metastore_checkers::careless::{self, Flags, MACHINES, Network, Site, Status};
 use metastore_core::api::history::History;
 use metastore_links::{Condition, Links};
-use metastore_proto::etcdserverpb::MoveLeaderRequest;
+use metastore_proto::etcdserverpb::{MemberAddRequest, MoveLeaderRequest};
 use metastore_proto::metastorepb::{OverviewRequest, OverviewResponse};
 use metastore_test_support::cluster::put;
 use metastore_test_support::connection::{Connection, single_threaded_runtime};
@@ -262,6 +262,19 @@ impl Site for Processes {
                 .move_leader(MoveLeaderRequest { target_id })
                 .await
                 .ok()
+        });
+    }
+
+    fn add_learner(&mut self, machine: usize, target: usize) {
+        let request = MemberAddRequest {
+            peer_ur_ls: vec![self.servers[target].peer_url()],
+            is_learner: true,
+        };
+        self.runtime.block_on(async {
+            let mut connection = Connection::open(self.servers[machine].client_address())
+                .await
+                .ok()?;
+            connection.cluster.member_add(request).await.ok()
         });
     }
 

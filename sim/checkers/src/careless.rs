@@ -120,6 +120,8 @@ pub trait Site {
     fn put(&mut self, machine: usize, write: u64) -> bool;
     /// Asks the leader on a machine to hand over to the member with this id.
     fn move_leader(&mut self, machine: usize, target: u64);
+    /// Asks the member on a machine to add a learner at the address of `target`.
+    fn add_learner(&mut self, machine: usize, target: usize);
     /// Asks a member for its status.
     fn status(&mut self, machine: usize) -> Option<Status>;
 }

@@ -15,12 +15,13 @@ use metastore_checkers::careless::{self, Flags, MACHINES, Network, Site, Status}
 use metastore_core::api::command::Request;
 use metastore_core::api::history::History;
 use metastore_core::api::join::MemberList;
+use metastore_core::api::membership::MembershipChange;
 use metastore_core::api::request::ClientRequest;
 use metastore_core::member::Input;
 use metastore_core::state::StateView;
 use metastore_proto::etcdserverpb::PutRequest;
 
-use self::machine::{Machine, Volume, machine_at, member_list};
+use self::machine::{Machine, Volume, machine_at, member_list, url};
 use self::network::Event;
 use super::rng::Rng;
 use crate::cluster::Cluster;
@@ -225,12 +226,24 @@ impl Site for Machines<'_> {
         self.request(machine, ClientRequest::TransferLeader(target));
     }
 
+    fn add_learner(&mut self, machine: usize, target: usize) {
+        let change = MembershipChange::Add {
+            id: self.rng.next_u64(),
+            peer_urls: vec![url(target)],
+            learner: true,
+        };
+        if self.status(machine).is_some() {
+            self.request(machine, ClientRequest::ChangeMembership(change));
+        }
+    }
+
     fn status(&mut self, machine: usize) -> Option<Status> {
         let machine = &self.machines[machine];
         let (process, published) = (machine.process.as_ref()?, machine.member()?.published());
         let (owner, members) = (machine.volume.as_ref()?.owner, &published.committed_members);
         let voters = members.iter().filter(|it| !it.is_learner);
         let desired = MemberList(&published.cluster.desired_list).names();
+        let findings = &process.findings;
         process.serves_clients.then(|| Status {
             history: History {
                 cluster_id: owner.cluster_id,
@@ -244,7 +257,9 @@ impl Site for Machines<'_> {
             desired: desired.into_iter().map(str::to_owned).collect(),
             leader: published.leader,
             has_yielded: published.has_yielded,
-            has_conflict: published.has_yielded || !process.findings.serving.is_empty(),
+            has_conflict: published.has_yielded
+                || !findings.serving.is_empty()
+                || !findings.refused_leaders.is_empty(),
         })
     }
 }

@@ -23,6 +23,10 @@ pub(super) fn standing(cx: &Context, has_yielded: bool) -> Standing {
         name: it.name.clone(),
         peer_urls: it.peer_urls.clone(),
     });
+    let learners = published
+        .committed_members
+        .iter()
+        .filter(|it| it.is_learner);
     let applied_ids = data.membership.membership().nodes().map(|it| *it.0);
     let is_published = applied_ids.eq(published.committed_members.iter().map(|it| it.id));
     let membership = data.membership.log_id().filter(|_| is_published);
@@ -39,6 +43,7 @@ pub(super) fn standing(cx: &Context, has_yielded: bool) -> Standing {
         forks: cluster.forks(),
         removed: data.state.removed().iter().copied().collect(),
         members: members.collect(),
+        learners: learners.map(|it| it.id).collect(),
         list: match &*cluster.desired_list {
             "" => own_list(cx).to_owned(),
             desired => desired.to_owned(),

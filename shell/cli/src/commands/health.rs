@@ -111,6 +111,13 @@ fn merge(results: Vec<(&str, Result<OverviewResponse>)>) -> OverviewResponse {
         let members = other.members.iter();
         problems.extend(members.flat_map(|it| &it.problems).cloned());
     }
+    // A member that is down has a problem of its own.
+    if first.members.iter().all(|it| it.error.is_empty()) {
+        problems.extend(errors.into_iter().map(|it| Problem {
+            is_critical: false,
+            ..it
+        }));
+    }
     let mut merged = first.clone();
     let mut seen = BTreeSet::from_iter(first.problems.iter().map(|it| it.what.clone()));
     problems.retain(|it| seen.insert(it.what.clone()));
@@ -123,29 +130,23 @@ fn merge(results: Vec<(&str, Result<OverviewResponse>)>) -> OverviewResponse {
 /// leaders of different members.
 fn is_other_cluster(one: &OverviewResponse, other: &OverviewResponse) -> bool {
     let differ = |one: u64, other: u64| one != other && one != 0 && other != 0;
-    let [one_id, other_id] = [one, other].map(|it| it.header.unwrap_or_default());
-    let history = |overview: &OverviewResponse, id| {
-        let own = overview.members.iter().find(|it| it.id == id);
-        own.map_or(0, |it| it.history_id)
+    let describe = |overview: &OverviewResponse| {
+        let header = overview.header.unwrap_or_default();
+        let mut members = overview.members.iter();
+        let own = members.find(|it| it.id == header.member_id);
+        let (history, leader) = own.map_or((0, 0), |it| (it.history_id, it.leader));
+        (header.cluster_id, history, leader)
     };
+    let (cluster, history, leader) = describe(one);
+    let (other_cluster, other_history, other_leader) = describe(other);
     let has_twin = |member: &MemberStatus| {
         let mut twins = other.members.iter().filter(|it| it.id == member.id);
         twins.any(|it| differ(it.process_id, member.process_id))
     };
-    let leader = |overview: &OverviewResponse, id| {
-        let own = overview.members.iter().find(|it| it.id == id);
-        own.map_or(0, |it| it.leader)
-    };
     let ids = |it: &OverviewResponse| BTreeSet::from_iter(it.members.iter().map(|it| it.id));
-    one_id.cluster_id != other_id.cluster_id
-        || differ(
-            leader(one, one_id.member_id),
-            leader(other, other_id.member_id),
-        ) && ids(one) != ids(other)
-        || differ(
-            history(one, one_id.member_id),
-            history(other, other_id.member_id),
-        )
+    cluster != other_cluster
+        || differ(history, other_history)
+        || differ(leader, other_leader) && ids(one) != ids(other)
         || one.members.iter().any(has_twin)
 }
 

@@ -272,6 +272,8 @@ async fn a_volume_from_before_its_cluster_grew_yields_with_its_writes() {
     let first = &mut cluster.members[0];
     first.set_cluster(&only(first), "auto");
     first.start();
+    // Without a write, it would rejoin by itself.
+    writes(first, "first").await;
     first.stop();
     let old = first.data_dir().with_file_name("old");
     copy_directory(&first.data_dir(), &old);
@@ -286,6 +288,67 @@ async fn a_volume_from_before_its_cluster_grew_yields_with_its_writes() {
     cluster.members[0].spawn();
     yields(&mut cluster.members[0], "has the better claim").await;
     assert!(has(&cluster.members[1], "main").await);
+}
+
+#[tokio::test]
+async fn the_volume_of_a_sole_voter_does_not_stop_its_former_learners() {
+    let mut cluster = managed(3, &[]);
+    let first = &mut cluster.members[0];
+    first.set_cluster(&only(first), "auto");
+    first.start();
+    writes(first, "first").await;
+    first.stop();
+    cluster.set_initial_clusters("auto");
+    let [first, a, b] = &mut cluster.members[..] else {
+        unreachable!("there are three")
+    };
+    first.start();
+    a.spawn();
+    logs(a, "joining the cluster").await;
+    first.kill();
+    let old = first.data_dir().with_file_name("old");
+    copy_directory(&first.data_dir(), &old);
+    first.spawn();
+    b.start();
+    has_voters(b, 3).await;
+    writes(a, "main").await;
+    cluster.members.iter_mut().for_each(|it| _ = it.stop());
+    let [first, a, b] = &mut cluster.members[..] else {
+        unreachable!("there are three")
+    };
+    first.wipe();
+    copy_directory(&old, &first.data_dir());
+    // Each start raises its term.
+    for _ in 0..6 {
+        first.spawn();
+        first.wait_until_ready();
+        first.kill();
+    }
+    first.start();
+    a.spawn();
+    logs(a, "refuses m1 as its leader").await;
+    b.spawn();
+    yields(first, "has the better claim").await;
+    assert!(has(a, "main").await && has(b, "main").await);
+}
+
+#[tokio::test]
+async fn a_copy_of_a_sole_voter_reports_its_original() {
+    let [mut original, mut copy] = [(); 2].map(|()| ServerProcess::metastore(&[]));
+    original.start();
+    original.stop();
+    copy_directory(&original.data_dir(), &copy.data_dir());
+    copy.start();
+    original.start();
+    logs(&copy, "runs on a copy of the data directory").await;
+    assert!(!status(&copy, "").0 && status(&original, "").0);
+    // An endpoint that is no member cannot hide behind one that answers.
+    copy.stop();
+    let report = status(&original, &format!(",{}", copy.client_url())).1;
+    assert!(
+        report.to_string().contains("Cannot get the status"),
+        "{report}"
+    );
 }
 
 #[tokio::test]

@@ -65,7 +65,7 @@ impl<S: Site> Careless<'_, '_, S> {
     fn err(&mut self) {
         let victims = self.operator.pick_some(&self.listed);
         let victim = self.operator.pick(&victims);
-        match self.operator.draw(10) {
+        match self.operator.draw(11) {
             0..3 => self.force(victim),
             3 => self.force_all_survivors(),
             4 => victims.iter().for_each(|it| {
@@ -75,6 +75,7 @@ impl<S: Site> Careless<'_, '_, S> {
             5 | 6 => self.restore(&victims),
             7 => self.mount_old_volume(),
             8 => self.change_lists(),
+            9 => self.add_learners(victim),
             _ => {
                 let is_manual = self.operator.draw(2) == 0;
                 for victim in victims {
@@ -174,6 +175,20 @@ impl<S: Site> Careless<'_, '_, S> {
             };
             operator.start_with(victim, flags(victim, listed));
             operator.pause(2);
+        }
+        if let Some(&victim) = victims.first().filter(|_| operator.draw(4) == 0) {
+            self.add_learners(victim);
+        }
+    }
+
+    /// Adds listed machines by hand, whether or not they are empty and will ever start.
+    fn add_learners(&mut self, machine: usize) {
+        let operator = &mut *self.operator;
+        for target in operator.pick_some(&self.listed) {
+            let step = format!("adds machine {target} as a learner on machine {machine}");
+            operator.site.tell(step);
+            operator.site.add_learner(machine, target);
+            operator.pass(1);
         }
     }
 

@@ -11,11 +11,17 @@ struct Healthy<'a, 'b, S: Site> {
     operator: &'a mut Operator<'b, S>,
     machines: Vec<usize>,
     history: History,
+    /// The volume of machine 0 from when it was the only voter, and had a learner.
+    first_volume: Option<S::Volume>,
 }
 
 /// Bootstraps a cluster, and checks it after each of `count` mistakes.
 pub(super) fn run<S: Site>(operator: &mut Operator<'_, S>, count: usize) -> Result<(), Failure> {
     let machines = Vec::from_iter(0..[3, 3, 5][operator.draw(3)]);
+    let first_volume = match operator.draw(3) {
+        0 => begin_alone(operator, &machines)?,
+        _ => None,
+    };
     for &machine in &machines {
         operator.start_with(machine, flags(machine, &machines));
     }
@@ -24,10 +30,11 @@ pub(super) fn run<S: Site>(operator: &mut Operator<'_, S>, count: usize) -> Resu
         operator,
         machines,
         history,
+        first_volume,
     };
     for _ in 0..count {
         let victim = cluster.operator.pick(&cluster.machines);
-        match cluster.operator.draw(9) {
+        match cluster.operator.draw(11) {
             0 => cluster.replace_disk(victim),
             1 => cluster.forget_force(victim),
             2 | 3 => cluster.run_drill()?,
@@ -35,11 +42,33 @@ pub(super) fn run<S: Site>(operator: &mut Operator<'_, S>, count: usize) -> Resu
             5 => cluster.recycle_address(victim),
             6 => cluster.resolve_late(victim)?,
             7 => cluster.move_to_new_machines(),
-            _ => cluster.corrupt_leader()?,
+            8 => cluster.corrupt_leader()?,
+            _ => cluster.mount_first_volume()?,
         }
         cluster.check()?;
     }
     Ok(())
+}
+
+/// Bootstraps machine 0 alone, and copies its volume as soon as machine 1 is its learner.
+fn begin_alone<S: Site>(
+    operator: &mut Operator<'_, S>,
+    machines: &[usize],
+) -> Result<Option<S::Volume>, Failure> {
+    operator.start_with(0, flags(0, &[0]));
+    rules::becomes_healthy(operator, &[0]).map_err(harmed)?;
+    operator.set_list(0, machines);
+    operator.start_with(1, flags(1, machines));
+    let timeout = operator.site.election_timeout();
+    let deadline = operator.site.now() + timeout * 10;
+    while operator.site.now() < deadline {
+        if operator.site.status(0).is_some_and(|it| it.learners > 0) {
+            operator.stop(0);
+            return Ok(operator.site.copy(0));
+        }
+        operator.site.wait(timeout / 20);
+    }
+    Ok(None)
 }
 
 fn harmed(details: String) -> Failure {
@@ -178,6 +207,39 @@ impl<S: Site> Healthy<'_, '_, S> {
         served
             .map(drop)
             .map_err(|()| harmed(format!("machine {victim} does not serve through tunnels")))
+    }
+
+    /// The first volume comes back. It leads alone, and each start raises its term.
+    fn mount_first_volume(&mut self) -> Result<(), Failure> {
+        let (operator, usual) = (&mut *self.operator, flags(0, &self.machines));
+        let Some(volume) = self.first_volume.as_ref().filter(|_| self.machines[0] == 0) else {
+            return Ok(());
+        };
+        operator.wipe(0);
+        operator.site.tell("mounts the first volume".into());
+        operator.site.mount(0, Some(volume));
+        operator.set_network(Network {
+            cut_off: [0].into(),
+            ..Network::default()
+        });
+        let is_manual = operator.draw(2) == 0;
+        for _ in 0..=operator.draw(6) {
+            let flags = Flags {
+                is_manual,
+                ..usual.clone()
+            };
+            operator.start_with(0, flags);
+            operator.pass(2);
+        }
+        operator.set_network(Network::default());
+        operator.pass(8);
+        for &machine in &self.machines[1..] {
+            let served = operator.within(10, |it| it.put(machine).ok_or(()));
+            served.map_err(|()| harmed(format!("an old volume has stopped machine {machine}")))?;
+        }
+        operator.wipe(0);
+        operator.start_with(0, usual);
+        Ok(())
     }
 
     /// Lists only the new machines, and starts them empty.

@@ -182,5 +182,5 @@ fn has_majority(status: &Status) -> bool {
         .voters
         .iter()
         .filter(|it| status.desired.contains(&name(it.1)));
-    status.desired.is_empty() || 2 * (voters.count() + status.learners) > status.desired.len()
+    status.desired.is_empty() || 2 * voters.count() > status.desired.len()
 }
