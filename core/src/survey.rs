@@ -45,7 +45,7 @@ pub fn may_rejoin(own: &Standing, winner: &Standing) -> bool {
     let written_in = later_fork.map_or(own.history.id, |it| it.parent);
     let mut forks = winner.forks.iter();
     let is_covered = own.history.cluster_id == winner.history.cluster_id
-        && forks.any(|it| it.parent == written_in && it.covers(write));
+        && forks.any(|it| it.parent == written_in && it.covers(write, own.membership_index));
     // Restored or converted data count as writes, because nothing proves that the winner has them.
     is_covered || write == Position::default()
 }

@@ -76,6 +76,9 @@ pub struct Fork {
     /// has no other field but the parent.
     #[prost(uint64, tag = "8")]
     pub missed_membership: u64,
+    /// The index of the last membership that the member knew to be committed.
+    #[prost(uint64, tag = "9")]
+    pub membership_index: u64,
 }
 
 impl Fork {
@@ -85,13 +88,15 @@ impl Fork {
     }
 
     /// Whether a log of the parent whose last client write is at `write` provably has no write that was acknowledged after
-    /// the force.
+    /// the force. That log has applied the membership at `membership_index`.
     ///
     /// An entry from before the committed term is either in the forced log, or can never commit. One leader writes all entries
-    /// of a term in order, so an entry is no younger than a later one of its term.
-    pub fn covers(&self, write: Position) -> bool {
+    /// of a term in order, so an entry is no younger than a later one of its term. Neither holds for old volumes of an
+    /// earlier membership, which can be a quorum that uses those terms again.
+    pub fn covers(&self, write: Position, membership_index: u64) -> bool {
         let is_no_older = |it: &Position| it.term == write.term && it.index >= write.index;
-        write.term < self.committed_term || self.earlier.iter().any(is_no_older)
+        membership_index >= self.membership_index
+            && (write.term < self.committed_term || self.earlier.iter().any(is_no_older))
     }
 }
 

@@ -81,7 +81,7 @@ pub struct Standing {
     /// The index of its last applied entry.
     #[prost(uint64, tag = "12")]
     pub applied: u64,
-    /// The index of the entry that `members` come from, or 0 if it is not known.
+    /// The index of its last committed membership, or 0 if it is not known.
     #[prost(uint64, tag = "13")]
     pub membership_index: u64,
     /// The ids of those `members` that are learners.

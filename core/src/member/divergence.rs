@@ -33,6 +33,17 @@ impl Leader {
         })
     }
 
+    /// No other member can be elected after a sole voter has led. A leader that claims so has grown from another copy of this
+    /// member's data, and its entries may even have the same terms and indexes.
+    fn check_election(self, cx: &Context, vote: Vote) -> Result<(), Box<Output>> {
+        let is_later = |last: LogId| {
+            let term = last.committed_leader_id().term;
+            term <= vote.leader_id.term && cx.led_terms.contains(&term)
+        };
+        let is_impossible = cx.log.last_id().is_some_and(is_later) && is_sole_voter(cx);
+        self.diverged(is_impossible.then(|| cx.applied()))
+    }
+
     /// If there is a dispute, `conflict` gets the last entry of the log and returns one that the leader would replace.
     fn check_dispute(
         self,
@@ -72,6 +83,7 @@ pub(super) fn check_append(
     leader: Leader,
     append: &Append,
 ) -> Result<(), Box<Output>> {
+    leader.check_election(cx, append.vote)?;
     let committed = committed_before(cx, append.vote);
     leader.diverged(committed.and_then(|it| conflict_with_append(cx, it, append)))?;
     leader.check_dispute(cx, append.vote, |last| {
@@ -86,6 +98,7 @@ pub(super) fn check_snapshot(
     vote: Vote,
     snapshot: &Snapshot,
 ) -> Result<(), Box<Output>> {
+    leader.check_election(cx, vote)?;
     leader.diverged(conflict_with_snapshot(cx, vote, snapshot))?;
     // A snapshot does not show whether it includes the entries that are not applied here.
     let is_in_log = || {
@@ -98,6 +111,11 @@ pub(super) fn check_snapshot(
     leader.check_dispute(cx, vote, |last| {
         (!is_applied(last) && !is_in_log()).then_some(last.index())
     })
+}
+
+/// Whether this member is the only voter of the newest membership in its log.
+pub(super) fn is_sole_voter(cx: &Context) -> bool {
+    metrics::is_only_voter(&cx.newest_membership(), cx.id)
 }
 
 /// The index of an entry up to `committed` that conflicts with this append, if there is one.

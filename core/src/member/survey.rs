@@ -17,6 +17,7 @@ use std::time::Duration;
 use self::refusals::Refusals;
 use self::standing::{own_list, standing};
 use super::context::Context;
+use super::divergence::is_sole_voter;
 use super::pending_proposals::Proposer;
 use super::{Member, Output};
 use crate::api::command::{NewHistory, Request};
@@ -462,6 +463,14 @@ fn judge_rollback(cx: &Context, own: &Standing, (url, other): (&str, &Standing))
         return None;
     }
     let newest = cx.newest_membership().log_id().map_or(0, |it| it.index());
+    let yields = || {
+        Action::Yield(Yielded {
+            member_id: cx.id,
+            to: rival(url, other),
+            by_force: false,
+            may_have_writes: true,
+        })
+    };
     if cx.is_leader() && newest < other.membership_index {
         // Usually this leader has been deposed, and the entry never commits. If it does, its quorum has missed a committed
         // membership, and the new id lets the rules for two histories decide.
@@ -474,24 +483,18 @@ fn judge_rollback(cx: &Context, own: &Standing, (url, other): (&str, &Standing))
             id: (cx.config.seed ^ own.history.id.rotate_left(7)).max(1),
             fork: Some(fork.into()),
         };
-        let is_supported = cx
-            .published
-            .cluster
-            .supports(&Request::NewHistory(history.clone()));
-        return is_supported.then_some(Action::Propose(history));
+        let request = Request::NewHistory(history.clone());
+        return match cx.published.cluster.supports(&request) {
+            true => Some(Action::Propose(history)),
+            // The volume is from release 0.2.0. A sole voter needs no entry, because nobody can depose it.
+            false => (is_sole_voter(cx) && other.has_leader).then(yields),
+        };
     }
     // In one history, a later membership has this member or has removed it.
     let is_unknown = other.membership_index >= newest
         && other.members.iter().all(|it| it.id != cx.id)
         && !other.removed.contains(&cx.id);
-    (is_unknown && other.has_leader && !own.has_leader).then(|| {
-        Action::Yield(Yielded {
-            member_id: cx.id,
-            to: rival(url, other),
-            by_force: false,
-            may_have_writes: true,
-        })
-    })
+    (is_unknown && other.has_leader && !own.has_leader).then(yields)
 }
 
 /// The names and peer URLs of all other members that this one knows of.

@@ -100,5 +100,6 @@ fn fork(log: &RecoveredLog, force: &Force) -> Fork {
             .collect(),
         left: others.cloned().collect(),
         missed_membership: 0,
+        membership_index: own.membership_index,
     }
 }

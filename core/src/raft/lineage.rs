@@ -57,12 +57,16 @@ pub fn standing_of(log: &RecoveredLog, metadata: Option<&[u8]>) -> Result<Standi
     let mut names = BTreeMap::from_iter(state.members.iter().map(|it| (it.member_id, &it.name)));
     let (mut membership, mut id) = (meta.last_membership.membership(), state.cluster.history_id);
     let mut removed = state.removed.clone();
+    let mut membership_index = position(*meta.last_membership.log_id()).index;
     for entry in log
         .entries
         .iter()
         .filter(|it| Some(it.log_id()) > log.purged)
     {
         if let EntryPayload::Membership(next) = &entry.payload {
+            if Some(entry.log_id()) <= log.committed {
+                membership_index = entry.index();
+            }
             let before = std::mem::replace(&mut membership, next).nodes();
             removed.extend(
                 before
@@ -88,6 +92,7 @@ pub fn standing_of(log: &RecoveredLog, metadata: Option<&[u8]>) -> Result<Standi
     Ok(Standing {
         history: History { cluster_id: 0, id },
         removed,
+        membership_index,
         members: members.collect(),
         learners: learners(membership).collect(),
         forces_from: Some(Position { term, index }),

@@ -50,6 +50,7 @@ pub(super) fn forced(parent: &Standing, letter: char, listed: &str) -> Standing 
         earlier: vec![Position { term: 2, index: 9 }],
         left: others.cloned().collect(),
         missed_membership: 0,
+        membership_index: parent.membership_index,
     };
     let mut forced = standing(letter.into(), &letter.to_string(), listed);
     forced.history.cluster_id = parent.history.cluster_id;
@@ -130,6 +131,10 @@ fn a_member_rejoins_only_if_the_force_came_after_its_last_write() {
         old.last_write = Position { term, index };
         assert_eq!(may_rejoin(&old, &new), expected, "{term} {index}");
     }
+    // An old volume may have committed this write by itself.
+    let mut grown = new.clone();
+    (old.last_write.term, grown.forks[0].membership_index) = (1, 5);
+    assert!(may_rejoin(&old, &new) && !may_rejoin(&old, &grown));
     // The same position means another entry after a force, and in another cluster.
     let mut sibling = forced(&old, 'b', "abc");
     assert!(may_rejoin(&sibling, &new));

@@ -61,7 +61,8 @@ impl Refusals {
             it.history.differs_from(own.history) || it.membership_index < own.membership_index
         };
         if let Some(refusal) = self.0.get_mut(&id) {
-            refusal.is_confirmed = !own.has_leader && !other.is_some_and(is_apart);
+            let may_serve = own.has_leader || own.voters().count() == 1;
+            refusal.is_confirmed = other.is_none_or(|it| !may_serve && !is_apart(it));
         }
     }
 
