@@ -132,11 +132,13 @@ fn is_forced_relative(own: &Standing, other: &Standing) -> bool {
 /// Breaks a tie between two clusters with equal claims.
 ///
 /// Each side compares its present state with an older answer of the other, so both would yield if a criterion could fall. A
-/// revision never falls on one member, but a follower's may be behind that of its leader.
+/// revision never falls on one member, but a follower's may be behind that of its leader. Later writes do not count, because
+/// two sides that take turns at them would both stay ahead.
 fn rank(one: &Standing, other: &Standing) -> Ordering {
     let key = |it: &Standing| {
         let size = (it.voters().count(), it.members.len());
-        let revision = (it.members.len() == 1).then_some(it.revision);
+        let revision = it.contested_revision.unwrap_or(it.revision);
+        let revision = (it.members.len() == 1).then_some(revision);
         (it.revision > 1, size, revision, it.history)
     };
     key(one).cmp(&key(other))

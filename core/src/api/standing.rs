@@ -87,6 +87,9 @@ pub struct Standing {
     /// The ids of those `members` that are learners.
     #[prost(fixed64, repeated, tag = "14")]
     pub learners: Vec<u64>,
+    /// Its revision when it first found another cluster that is still serving.
+    #[prost(int64, optional, tag = "15")]
+    pub contested_revision: Option<i64>,
 }
 
 impl Standing {
@@ -156,7 +159,7 @@ pub struct Yielded {
 pub struct Findings {
     /// Set once this member has yielded.
     pub yielded: Option<Yielded>,
-    /// The members of other histories that have answered with a leader.
+    /// The members of other histories that have answered with a leader, or have called with one under this cluster's id.
     pub serving: Vec<Rival>,
     /// The members of other histories that have answered without one.
     pub stopped: Vec<Rival>,

@@ -33,15 +33,22 @@ impl Leader {
         })
     }
 
-    /// No other member can be elected after a sole voter has led. A leader that claims so has grown from another copy of this
-    /// member's data, and its entries may even have the same terms and indexes.
+    /// Finds an election that raft rules out. The logs may then have different entries with equal terms and indexes.
     fn check_election(self, cx: &Context, vote: Vote) -> Result<(), Box<Output>> {
-        let is_later = |last: LogId| {
-            let term = last.committed_leader_id().term;
-            term <= vote.leader_id.term && cx.led_terms.contains(&term)
+        let Some(last) = cx.log.last_id().filter(|_| vote.committed) else {
+            return Ok(());
         };
-        let is_impossible = cx.log.last_id().is_some_and(is_later) && is_sole_voter(cx);
-        self.diverged(is_impossible.then(|| cx.applied()))
+        let (term, own) = (
+            last.committed_leader_id().term,
+            metrics::vote(&cx.raft).leader_id,
+        );
+        // A member that has lost data may vote twice in a term.
+        let is_second_leader =
+            term == vote.leader_id.term && term == own.term && own != vote.leader_id;
+        // This leader has grown from another copy of this member's data.
+        let follows_sole_voter =
+            term <= vote.leader_id.term && cx.led_terms.contains(&term) && is_sole_voter(cx);
+        self.diverged((is_second_leader || follows_sole_voter).then_some(last.index()))
     }
 
     /// If there is a dispute, `conflict` gets the last entry of the log and returns one that the leader would replace.
@@ -59,10 +66,7 @@ impl Leader {
         let Some(last) = cx.log.last_id().filter(|_| leads) else {
             return Ok(());
         };
-        // A member without its data may vote twice in a term. Then different entries have equal positions.
-        let is_second_leader =
-            last.committed_leader_id().term == vote.leader_id.term && own != vote.leader_id;
-        let index = conflict(last).or(is_second_leader.then_some(last.index()));
+        let index = conflict(last);
         let leader = self.id;
         index.map_or(Ok(()), |index| {
             Err(Box::new(Output::Disputed {
@@ -83,12 +87,12 @@ pub(super) fn check_append(
     leader: Leader,
     append: &Append,
 ) -> Result<(), Box<Output>> {
-    leader.check_election(cx, append.vote)?;
     let committed = committed_before(cx, append.vote);
     leader.diverged(committed.and_then(|it| conflict_with_append(cx, it, append)))?;
     leader.check_dispute(cx, append.vote, |last| {
         conflict_with_append(cx, last, append)
-    })
+    })?;
+    leader.check_election(cx, append.vote)
 }
 
 /// Like [`check_append`], but for a leader that sends a snapshot.
@@ -98,7 +102,6 @@ pub(super) fn check_snapshot(
     vote: Vote,
     snapshot: &Snapshot,
 ) -> Result<(), Box<Output>> {
-    leader.check_election(cx, vote)?;
     leader.diverged(conflict_with_snapshot(cx, vote, snapshot))?;
     // A snapshot does not show whether it includes the entries that are not applied here.
     let is_in_log = || {
@@ -110,7 +113,14 @@ pub(super) fn check_snapshot(
     let is_applied = |last| cx.state_machine.borrow().last_applied >= Some(last);
     leader.check_dispute(cx, vote, |last| {
         (!is_applied(last) && !is_in_log()).then_some(last.index())
-    })
+    })?;
+    leader.check_election(cx, vote)
+}
+
+/// Whether two votes name different elected leaders for one term.
+pub(super) fn has_other_leader(own: Vote, vote: Vote) -> bool {
+    let (one, other) = (own.leader_id, vote.leader_id);
+    own.committed && vote.committed && one.term == other.term && one != other
 }
 
 /// Whether this member is the only voter of the newest membership in its log.

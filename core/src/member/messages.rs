@@ -5,7 +5,7 @@ use std::rc::Rc;
 use super::Member;
 use super::check_quorum::is_sent_by_leader;
 use super::context::Context;
-use super::divergence::{Leader, check_append};
+use super::divergence::{Leader, check_append, has_other_leader};
 use super::member_discovery::{is_from_removed, is_removed, was_left};
 use super::read_index;
 use super::value_repair::ValueRepair;
@@ -202,11 +202,8 @@ impl Member {
             _ => {}
         }
         if let Request::Append(append) | Request::AppendInOrder(append) = &request {
-            if self.refuses((from, append.vote), call) {
+            if !self.admit_append(from, call, append) {
                 return;
-            }
-            if let Err(last) = check_append(&self.cx, self.sender(from), append) {
-                return self.handle_divergence((from, append.vote), call, last);
             }
             if self.handle_leader_message(append.vote) {
                 self.report_stall(from, append);
@@ -221,6 +218,28 @@ impl Member {
             let reply = rpc::serve(&raft, request).await;
             outbox.borrow_mut().reply(from, call, reply);
         });
+    }
+
+    /// Returns whether raft may get this append. Otherwise the call has been handled.
+    fn admit_append(&mut self, from: u64, call: u64, append: &Append) -> bool {
+        if self.refuses((from, append.vote), call) {
+            return false;
+        }
+        if let Err(last) = check_append(&self.cx, self.sender(from), append) {
+            self.handle_divergence((from, append.vote), call, last);
+            return false;
+        }
+        if has_other_leader(metrics::vote(&self.cx.raft), append.vote) {
+            // This member has heard of a leader on old volumes, and has none of its entries. Raft would reject the sender
+            // for the rest of the term, so a new term is needed.
+            let raft = self.cx.raft.clone();
+            self.cx
+                .spawn(async move { raft.trigger().elect(false).await });
+            let reply = Reply::Failed("this term has another leader".into());
+            self.cx.outbox.borrow_mut().reply(from, call, reply);
+            return false;
+        }
+        true
     }
 
     /// Whether further entries would only pile up in memory, because apply waits for the disk or a repair, or is far behind.

@@ -7,6 +7,7 @@
 //!
 //! A member that yields leaves raft for good and refuses all clients, but it keeps asking and answering.
 
+mod handlers;
 mod refusals;
 mod standing;
 
@@ -16,18 +17,13 @@ use std::time::Duration;
 
 use self::refusals::Refusals;
 use self::standing::{own_list, standing};
+use super::Output;
 use super::context::Context;
 use super::divergence::is_sole_voter;
-use super::pending_proposals::Proposer;
-use super::{Member, Output};
 use crate::api::command::{NewHistory, Request};
 use crate::api::history::Fork;
 use crate::api::join::{Intent, JoinRequest, JoinResponse, MemberList, Verdict};
 use crate::api::standing::{Answer, Details, Findings, Question, Rival, Standing, Yielded};
-use crate::raft::RESTORED_INDEX;
-use crate::raft::metrics::RaftStatus;
-use crate::raft::network::Reply;
-use crate::raft::types::Vote;
 use crate::survey::{Precedence, has_majority, may_rejoin, must_yield};
 
 /// The members that a force has left may be gone for good. A cluster that has grown again asks them once in this many rounds.
@@ -51,12 +47,15 @@ pub(super) struct Survey {
     rivals: BTreeMap<String, (u64, Standing)>,
     /// The URLs of those that have the better claim, each with the time of the first answer that showed it.
     outranked: BTreeMap<String, Duration>,
-    /// The callers of other histories that list this member, each with the round of its call.
-    callers: Vec<(u64, Rival)>,
+    /// The callers of other histories that list this member, each with the round of its call, and whether it
+    /// serves under this cluster's id.
+    callers: Vec<(u64, Rival, bool)>,
     /// URLs from which another history claims to call.
     hinted: BTreeSet<String>,
     /// The URLs of the first round that have neither answered nor failed.
     awaited: BTreeSet<String>,
+    /// See [`Standing::contested_revision`].
+    contested_revision: Option<i64>,
     refusals: Refusals,
     /// Whether the membership has other URLs for this member than it advertises, so that it may be a copy.
     is_elsewhere: bool,
@@ -87,6 +86,7 @@ impl Survey {
             callers: Vec::new(),
             hinted: BTreeSet::new(),
             awaited: BTreeSet::new(),
+            contested_revision: None,
             refusals: Refusals::default(),
             is_elsewhere: false,
             original: None,
@@ -97,6 +97,13 @@ impl Survey {
 
     pub(super) fn has_yielded(&self) -> bool {
         self.yielded.is_some()
+    }
+
+    fn standing(&self, cx: &Context) -> Standing {
+        Standing {
+            contested_revision: self.contested_revision,
+            ..standing(cx, self.has_yielded())
+        }
     }
 
     /// Whether another history has this cluster's id. Its members may say that this one was removed, which is not true here.
@@ -140,14 +147,17 @@ impl Survey {
             return false;
         }
         (self.round, self.began) = (self.round + 1, Some(cx.now));
-        let (round, mut own) = (self.round, standing(cx, self.has_yielded()));
+        let (round, mut own) = (self.round, self.standing(cx));
         let is_recent = |asked: u64| asked + MEMORY_ROUNDS > round;
         let known = BTreeSet::from_iter(addresses(cx, &own).map(|it| it.1));
         self.rivals
             .retain(|url, (asked, _)| is_recent(*asked) && known.contains(&**url));
         self.outranked
             .retain(|url, _| self.rivals.contains_key(url));
-        self.callers.retain(|(called, _)| is_recent(*called));
+        if !self.rivals.values().any(|it| it.1.has_leader) {
+            self.contested_revision = None;
+        }
+        self.callers.retain(|(called, ..)| is_recent(*called));
         self.original.take_if(|(asked, _)| !is_recent(*asked));
         self.refusals.forget_silent(round);
         let mut members = cx.published.members.iter().filter(|it| it.id == cx.id);
@@ -195,7 +205,9 @@ impl Survey {
 
     /// Takes note of a caller from another history.
     fn handle_call(&mut self, cx: &Context, own: &Standing, caller: &Standing) {
-        if !own.history.differs_from(caller.history) {
+        // Only a sole voter can change its membership, so it runs on an old volume if the caller has a later one.
+        let is_outgrown = is_sole_voter(cx) && caller.membership_index > newest_membership(cx);
+        if !own.history.differs_from(caller.history) && !is_outgrown {
             return;
         }
         let mut is_known = false;
@@ -210,9 +222,11 @@ impl Survey {
             && lists_this_member
             && !is_known
         {
-            self.callers.retain(|(_, it)| it.url != *url);
+            self.callers.retain(|it| it.1.url != *url);
             if self.callers.len() < CALLERS_MAX {
-                self.callers.push((self.round, rival(url, caller)));
+                let is_related = caller.history.cluster_id == own.history.cluster_id;
+                let serves = is_related && caller.has_leader;
+                self.callers.push((self.round, rival(url, caller), serves));
                 self.callers
                     .sort_by(|one, other| one.1.url.cmp(&other.1.url));
             }
@@ -236,7 +250,7 @@ impl Survey {
         let JoinResponse::Member(cluster, verdict) = response else {
             return None;
         };
-        let own = standing(cx, self.has_yielded());
+        let own = self.standing(cx);
         // The peers in its own log cannot tell a member of its removal, if all of them were replaced while it was down.
         let retires = verdict == Verdict::Removed && !own.has_leader && !own_list(cx).is_empty();
         let Some(other) = details.standing else {
@@ -269,6 +283,9 @@ impl Survey {
         let is_related = own.history.cluster_id == other.history.cluster_id;
         if !is_related && listed(cx, &own).all(|it| it.1 != url) {
             return None;
+        }
+        if other.has_leader {
+            self.contested_revision.get_or_insert(own.revision);
         }
         let action = self.judge(cx, &own, (&url, &other));
         // One of the two will yield as soon as the other has a leader.
@@ -311,16 +328,20 @@ impl Survey {
     fn report(&mut self, cx: &mut Context) {
         let rivals = |has_leader| {
             let found = self.rivals.iter();
-            let found = found.filter(|(_, (_, it))| it.has_leader == has_leader);
-            found.map(|(url, (_, it))| rival(url, it)).collect()
+            let found = found.filter(move |(_, (_, it))| it.has_leader == has_leader);
+            found.map(|(url, (_, it))| rival(url, it))
+        };
+        let callers = |serves| {
+            let found = self.callers.iter().filter(move |it| it.2 == serves);
+            found.map(|it| it.1.clone())
         };
         let members = cx.published.members.iter();
         let refused = members.filter(|it| self.refusals.contains(it.id));
         let findings = Findings {
             yielded: self.yielded.clone(),
-            serving: rivals(true),
-            stopped: rivals(false),
-            callers: self.callers.iter().map(|it| it.1.clone()).collect(),
+            serving: rivals(true).chain(callers(true)).collect(),
+            stopped: rivals(false).collect(),
+            callers: callers(false).collect(),
             refused_leaders: refused.map(|it| it.name.clone()).collect(),
             original: self.original.as_ref().map(|it| it.1.clone()),
         };
@@ -331,138 +352,13 @@ impl Survey {
     }
 }
 
-impl Member {
-    /// Answers another process. Afterwards, pass the question as [`Input::Question`](super::Input::Question).
-    pub fn answer(&self, question: &Question) -> Answer {
-        Answer {
-            response: self.reconciler.response(&self.cx, &question.request),
-            details: Details {
-                standing: Some(standing(&self.cx, self.survey.has_yielded())),
-                ..Details::default()
-            },
-        }
-    }
-
-    pub(super) fn handle_question(&mut self, Question { request, details }: Question) {
-        let own = standing(&self.cx, self.survey.has_yielded());
-        if let Some(caller) = &details.standing {
-            self.survey.handle_call(&self.cx, &own, caller);
-        }
-        let is_for_others = |it| own.history.differs_from(it);
-        if !self.is_stopped
-            && !details.addressee.is_some_and(is_for_others)
-            && let Some(change) = self.reconciler.handle_request(&self.cx, request)
-        {
-            self.membership_changes.reconcile(&self.cx, change);
-        }
-    }
-
-    pub(super) fn handle_answer(&mut self, call: (u64, String), answer: Option<Box<Answer>>) {
-        match self
-            .survey
-            .handle_answer(&self.cx, call, answer.map(|it| *it))
-        {
-            Some(Action::Yield(yielded)) => self.withdraw(yielded),
-            Some(Action::Retire(cluster_id)) => return self.stop(Output::Retired { cluster_id }),
-            Some(Action::Propose(history)) if !self.is_stopped => {
-                let request = Request::NewHistory(history);
-                self.proposals.propose(&self.cx, Proposer::Survey, request);
-            }
-            Some(Action::Learn(applied, urls)) => {
-                self.member_discovery.handle_urls(&self.cx, applied, urls);
-            }
-            Some(Action::Propose(_)) | None => {}
-        }
-        self.survey.report(&mut self.cx);
-    }
-
-    /// Handles call number `call` of a leader that lacks entries of this member. `last` says so.
-    pub(super) fn handle_divergence(&mut self, leader: (u64, Vote), call: u64, last: Box<Output>) {
-        // Without an earlier membership, the leader was elected by the current voters.
-        let applied = *self.cx.state_machine.borrow().membership.log_id();
-        if applied.is_none_or(|it| it.index() <= RESTORED_INDEX) {
-            return self.stop(*last);
-        }
-        self.survey.refusals.add(leader, last, self.survey.round);
-        self.survey.report(&mut self.cx);
-        self.refuses(leader, call);
-    }
-
-    /// Returns whether this leader is known to have diverged. Its call has then been handled.
-    pub(super) fn refuses(&mut self, leader: (u64, Vote), call: u64) -> bool {
-        let survey = &mut self.survey;
-        match survey.refusals.handle_message(leader, survey.round) {
-            refusals::Verdict::Accept => return false,
-            refusals::Verdict::Stop(last) => self.stop(*last),
-            refusals::Verdict::Refuse => {
-                let reply = Reply::Failed("the leader lacks entries of this member".into());
-                self.cx.outbox.borrow_mut().reply(leader.0, call, reply);
-            }
-        }
-        true
-    }
-
-    /// Begins a round if one is due. A corrupt member retires only then, so that it can first hand over its leadership.
-    pub(super) fn poll_survey(&mut self) {
-        let is_due =
-            (!self.is_stopped || self.survey.has_yielded()) && self.survey.poll(&mut self.cx);
-        if is_due && !self.is_stopped && self.corruption_check.is_confirmed() {
-            self.retire_if_managed();
-        }
-    }
-
-    pub(super) fn stop_if_removed(&mut self, is_raft_leader: bool) {
-        let has_found_fork = || self.survey.has_found_fork(&self.cx);
-        if !self.is_stopped
-            && self
-                .member_discovery
-                .is_removed(&self.cx, is_raft_leader, has_found_fork)
-            && !self.retire_if_managed()
-        {
-            self.stop(Output::Removed);
-        }
-    }
-
-    /// Returns whether this member is in the state `auto`, and so will rejoin its cluster under a new id.
-    fn retire_if_managed(&mut self) -> bool {
-        let (is_managed, cluster_id) = (
-            !own_list(&self.cx).is_empty(),
-            self.cx.config.survey.cluster_id,
-        );
-        if is_managed {
-            self.stop(Output::Retired { cluster_id });
-        }
-        is_managed
-    }
-
-    /// Returns whether an earlier process has yielded on these data. This one then never enters raft.
-    pub(super) fn stay_withdrawn(&mut self) -> bool {
-        if let Some(yielded) = self.survey.yielded.clone() {
-            self.cx.executor.run_until_idle(self.cx.now);
-            self.withdraw(yielded);
-        }
-        self.survey.has_yielded()
-    }
-
-    /// Leaves raft, and shows clients that this member no longer serves.
-    fn withdraw(&mut self, yielded: Yielded) {
-        self.survey.yielded = Some(yielded.clone());
-        self.stop(Output::Yielded(yielded.into()));
-        let status = {
-            let applied = &self.cx.state_machine.borrow().membership;
-            RaftStatus::at(&self.cx.raft, applied, self.cx.now, Duration::ZERO)
-        };
-        self.publish(&status, None);
-    }
-}
-
 /// Looks for proof that a member which names the same history is in another. That happens if old volumes go on from an old
 /// membership.
 fn judge_rollback(cx: &Context, own: &Standing, (url, other): (&str, &Standing)) -> Option<Action> {
     if own.history.id == 0 || other.membership_index == 0 {
         return None;
     }
-    let newest = cx.newest_membership().log_id().map_or(0, |it| it.index());
+    let newest = newest_membership(cx);
     let yields = || {
         Action::Yield(Yielded {
             member_id: cx.id,
@@ -495,6 +391,11 @@ fn judge_rollback(cx: &Context, own: &Standing, (url, other): (&str, &Standing))
         && other.members.iter().all(|it| it.id != cx.id)
         && !other.removed.contains(&cx.id);
     (is_unknown && other.has_leader && !own.has_leader).then(yields)
+}
+
+/// The index of the newest membership in the log.
+fn newest_membership(cx: &Context) -> u64 {
+    cx.newest_membership().log_id().map_or(0, |it| it.index())
 }
 
 /// The names and peer URLs of all other members that this one knows of.

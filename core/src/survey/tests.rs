@@ -97,6 +97,24 @@ fn only_a_minority_yields_to_an_unrelated_cluster_and_only_to_one_with_a_quorum(
 }
 
 #[test]
+fn writes_since_the_first_contact_do_not_break_a_tie() {
+    let side = |id, name, contested, revision| Standing {
+        revision,
+        contested_revision: Some(contested),
+        ..standing(id, name, "abc")
+    };
+    let outranked = [Some(Precedence::Majority), None];
+    assert_eq!(
+        outcome(&side(2, "a", 5, 90), &side(1, "b", 6, 7)),
+        outranked
+    );
+    assert_eq!(
+        outcome(&side(1, "a", 5, 90), &side(2, "b", 5, 7)),
+        outranked
+    );
+}
+
+#[test]
 fn learners_do_not_make_a_majority() {
     let restored = Standing {
         learners: vec!['b'.into(), 'c'.into()],

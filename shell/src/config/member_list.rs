@@ -10,7 +10,7 @@ use super::{ClusterState, Config};
 
 impl Config {
     /// Whether the member has `--initial-cluster-state auto`.
-    pub(crate) fn is_managed(&self) -> bool {
+    pub fn is_managed(&self) -> bool {
         self.initial_cluster_state == ClusterState::Auto
     }
 

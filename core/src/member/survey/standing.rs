@@ -51,6 +51,7 @@ pub(super) fn standing(cx: &Context, has_yielded: bool) -> Standing {
         has_leader: published.leader.is_some(),
         has_yielded,
         forces_from: None,
+        contested_revision: None,
         last_write: tail.last_write,
         revision: data.state.kv().revision(),
         applied: published.applied,

@@ -285,6 +285,13 @@ async fn a_volume_from_before_its_cluster_grew_yields_with_its_writes() {
     first.wipe();
     copy_directory(&old, &first.data_dir());
     writes(&cluster.members[1], "main").await;
+    // With its old list it knows no address, and a call is no reason to yield.
+    let first = &mut cluster.members[0];
+    first.set_cluster(&only(first), "auto");
+    first.spawn();
+    logs(first, "has found a second cluster").await;
+    first.kill();
+    cluster.set_initial_clusters("auto");
     cluster.members[0].spawn();
     yields(&mut cluster.members[0], "has the better claim").await;
     assert!(has(&cluster.members[1], "main").await);

@@ -310,6 +310,28 @@ async fn a_cluster_that_was_killed_under_load_converts_returns_to_etcd_and_is_re
 
 #[tokio::test]
 #[ignore = "needs etcd and its tools"]
+async fn a_forgotten_force_in_the_state_auto_does_not_convert_a_stale_member_alone() {
+    let mut cluster = Cluster::of(3, &[]);
+    start_with(&mut cluster.members, &etcd());
+    cluster.members[0].stop();
+    let writer = &cluster.members[1];
+    eventually("a put", async || cluster::put(writer, "k", "v").await).await;
+    cluster.members[1..]
+        .iter_mut()
+        .for_each(ServerProcess::kill);
+    cluster.set_initial_clusters("auto");
+    let stale = &mut cluster.members[..1];
+    stale[0].set_extra_flags(&["--force-new-cluster"]);
+    swap(stale, &program_under_test());
+    logs(&stale[0], "needs all members").await;
+    start_with(&mut cluster.members[1..], &program_under_test());
+    let stale = &cluster.members[0];
+    let value = eventually("a get", async || cluster::get(stale, "k", false).await).await;
+    assert_eq!(value.as_deref(), Some("v"));
+}
+
+#[tokio::test]
+#[ignore = "needs etcd and its tools"]
 async fn etcdutl_can_restore_into_the_directory_of_a_member() {
     let (folder, mut server) = (Folder::new(), started(&program_under_test(), &[]));
     let member = server.data_dir().join("member");

@@ -1,0 +1,148 @@
+//! Passes the member's inputs to its survey, and performs what that decides.
+
+use std::time::Duration;
+
+use super::standing::own_list;
+use super::{Action, refusals};
+use crate::api::command::Request;
+use crate::api::standing::{Answer, Details, Question, Yielded};
+use crate::member::pending_proposals::Proposer;
+use crate::member::{Member, Output};
+use crate::raft::RESTORED_INDEX;
+use crate::raft::metrics::RaftStatus;
+use crate::raft::network::Reply;
+use crate::raft::types::Vote;
+
+impl Member {
+    /// Answers another process. Afterwards, pass the question as [`Input::Question`](crate::member::Input::Question).
+    pub fn answer(&self, question: &Question) -> Answer {
+        Answer {
+            response: self.reconciler.response(&self.cx, &question.request),
+            details: Details {
+                standing: Some(self.survey.standing(&self.cx)),
+                ..Details::default()
+            },
+        }
+    }
+
+    pub(in crate::member) fn handle_question(&mut self, Question { request, details }: Question) {
+        let own = self.survey.standing(&self.cx);
+        if let Some(caller) = &details.standing {
+            self.survey.handle_call(&self.cx, &own, caller);
+        }
+        let is_for_others = |it| own.history.differs_from(it);
+        if !self.is_stopped
+            && !details.addressee.is_some_and(is_for_others)
+            && let Some(change) = self.reconciler.handle_request(&self.cx, request)
+        {
+            self.membership_changes.reconcile(&self.cx, change);
+        }
+    }
+
+    pub(in crate::member) fn handle_answer(
+        &mut self,
+        call: (u64, String),
+        answer: Option<Box<Answer>>,
+    ) {
+        match self
+            .survey
+            .handle_answer(&self.cx, call, answer.map(|it| *it))
+        {
+            Some(Action::Yield(yielded)) => self.withdraw(yielded),
+            Some(Action::Retire(cluster_id)) => return self.stop(Output::Retired { cluster_id }),
+            Some(Action::Propose(history)) if !self.is_stopped => {
+                let request = Request::NewHistory(history);
+                self.proposals.propose(&self.cx, Proposer::Survey, request);
+            }
+            Some(Action::Learn(applied, urls)) => {
+                self.member_discovery.handle_urls(&self.cx, applied, urls);
+            }
+            Some(Action::Propose(_)) | None => {}
+        }
+        self.survey.report(&mut self.cx);
+    }
+
+    /// Handles call number `call` of a leader that lacks entries of this member. `last` says so.
+    pub(in crate::member) fn handle_divergence(
+        &mut self,
+        leader: (u64, Vote),
+        call: u64,
+        last: Box<Output>,
+    ) {
+        // Without an earlier membership, the leader was elected by the current voters.
+        let applied = *self.cx.state_machine.borrow().membership.log_id();
+        if applied.is_none_or(|it| it.index() <= RESTORED_INDEX) {
+            return self.stop(*last);
+        }
+        self.survey.refusals.add(leader, last, self.survey.round);
+        self.survey.report(&mut self.cx);
+        self.refuses(leader, call);
+    }
+
+    /// Returns whether this leader is known to have diverged. Its call has then been handled.
+    pub(in crate::member) fn refuses(&mut self, leader: (u64, Vote), call: u64) -> bool {
+        let survey = &mut self.survey;
+        match survey.refusals.handle_message(leader, survey.round) {
+            refusals::Verdict::Accept => return false,
+            refusals::Verdict::Stop(last) => self.stop(*last),
+            refusals::Verdict::Refuse => {
+                let reply = Reply::Failed("the leader lacks entries of this member".into());
+                self.cx.outbox.borrow_mut().reply(leader.0, call, reply);
+            }
+        }
+        true
+    }
+
+    /// Begins a round if one is due. A corrupt member retires only then, so that it can first hand over its leadership.
+    pub(in crate::member) fn poll_survey(&mut self) {
+        let is_due =
+            (!self.is_stopped || self.survey.has_yielded()) && self.survey.poll(&mut self.cx);
+        if is_due && !self.is_stopped && self.corruption_check.is_confirmed() {
+            self.retire_if_managed();
+        }
+    }
+
+    pub(in crate::member) fn stop_if_removed(&mut self, is_raft_leader: bool) {
+        let has_found_fork = || self.survey.has_found_fork(&self.cx);
+        if !self.is_stopped
+            && self
+                .member_discovery
+                .is_removed(&self.cx, is_raft_leader, has_found_fork)
+            && !self.retire_if_managed()
+        {
+            self.stop(Output::Removed);
+        }
+    }
+
+    /// Returns whether this member is in the state `auto`, and so will rejoin its cluster under a new id.
+    fn retire_if_managed(&mut self) -> bool {
+        let (is_managed, cluster_id) = (
+            !own_list(&self.cx).is_empty(),
+            self.cx.config.survey.cluster_id,
+        );
+        if is_managed {
+            self.stop(Output::Retired { cluster_id });
+        }
+        is_managed
+    }
+
+    /// Returns whether an earlier process has yielded on these data. This one then never enters raft.
+    pub(in crate::member) fn stay_withdrawn(&mut self) -> bool {
+        if let Some(yielded) = self.survey.yielded.clone() {
+            self.cx.executor.run_until_idle(self.cx.now);
+            self.withdraw(yielded);
+        }
+        self.survey.has_yielded()
+    }
+
+    /// Leaves raft, and shows clients that this member no longer serves.
+    fn withdraw(&mut self, yielded: Yielded) {
+        self.survey.yielded = Some(yielded.clone());
+        self.stop(Output::Yielded(yielded.into()));
+        let status = {
+            let applied = &self.cx.state_machine.borrow().membership;
+            RaftStatus::at(&self.cx.raft, applied, self.cx.now, Duration::ZERO)
+        };
+        self.publish(&status, None);
+    }
+}
