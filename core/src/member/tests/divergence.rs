@@ -69,21 +69,21 @@ fn a_member_stops_if_its_last_term_has_a_second_leader() {
     let mut cluster = Cluster::new(3);
     cluster.pass(Duration::from_secs(5));
     let before = cluster.disks.clone();
-    let lead = |cluster: &mut Cluster, ids: &[u64], key| {
+    let lead = |cluster: &mut Cluster, ids: &[u64], tokens: std::ops::Range<u64>| {
         cluster.members.clear();
         ids.iter().for_each(|id| cluster.start(*id, 3, 1));
         cluster.pass(Duration::from_secs(5));
         let leader = cluster.leader().expect("a leader");
-        (0..10).for_each(|token| cluster.put(leader, token, key));
+        tokens.for_each(|token| cluster.put(leader, token, &token.to_string()));
         (leader, cluster.members[&leader].published().term)
     };
-    let (old, term) = lead(&mut cluster, &[1, 2, 3], "lost");
+    let (old, term) = lead(&mut cluster, &[1, 2, 3], 0..10);
     let others = Vec::from_iter((1..=3).filter(|id| *id != old));
     cluster
         .disks
         .extend(before.into_iter().filter(|it| it.0 != old));
     // Both logs now have equal terms at equal indexes.
-    assert_eq!(lead(&mut cluster, &others, "other").1, term);
+    assert_eq!(lead(&mut cluster, &others, 10..30).1, term);
     cluster.start_with_commit_index(old, cluster.disks[&old].committed);
     cluster.pass(Duration::from_millis(500));
     assert_eq!(cluster.diverged, [old]);

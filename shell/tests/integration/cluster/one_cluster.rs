@@ -4,7 +4,8 @@ use std::fs;
 use std::time::Duration;
 
 use metastore_checkers::careless::key;
-use metastore_test_support::cluster::{Cluster, get, put};
+use metastore_proto::etcdserverpb::MemberAddRequest;
+use metastore_test_support::cluster::{Cluster, get, put, status_text};
 use metastore_test_support::eventually::eventually;
 use metastore_test_support::forgery::forge;
 use metastore_test_support::http_client;
@@ -297,28 +298,47 @@ async fn a_volume_from_before_its_cluster_grew_yields_with_its_writes() {
     assert!(has(&cluster.members[1], "main").await);
 }
 
+/// Adds a learner by hand, and starts it with this list.
+async fn add_learner(leader: &ServerProcess, learner: &mut ServerProcess, list: &str) {
+    let request = MemberAddRequest {
+        peer_ur_ls: vec![learner.peer_url()],
+        is_learner: true,
+    };
+    eventually("the learner is added", async || {
+        let mut members = leader.connect().await.cluster;
+        members
+            .member_add(request.clone())
+            .await
+            .map_err(status_text)
+    })
+    .await;
+    learner.set_cluster(list, "existing");
+    learner.spawn();
+    learner.wait_until_ready();
+}
+
 #[tokio::test]
 async fn the_volume_of_a_sole_voter_does_not_stop_its_former_learners() {
-    let mut cluster = managed(3, &[]);
-    let first = &mut cluster.members[0];
-    first.set_cluster(&only(first), "auto");
-    first.start();
-    writes(first, "first").await;
-    first.stop();
-    cluster.set_initial_clusters("auto");
+    let mut cluster = Cluster::of(3, &[]);
+    let list = cluster.initial_cluster();
     let [first, a, b] = &mut cluster.members[..] else {
         unreachable!("there are three")
     };
+    first.set_cluster(&only(first), "new");
     first.start();
-    a.spawn();
-    logs(a, "joining the cluster").await;
-    first.kill();
+    writes(first, "first").await;
+    add_learner(first, a, &format!("{},{}", only(first), only(a))).await;
+    first.stop();
     let old = first.data_dir().with_file_name("old");
     copy_directory(&first.data_dir(), &old);
-    first.spawn();
-    b.start();
-    has_voters(b, 3).await;
-    writes(a, "main").await;
+    first.set_extra_flags(&["--auto-promote-learners"]);
+    first.start();
+    first.set_extra_flags(&[]);
+    a.wait_until_healthy();
+    add_learner(first, b, &list).await;
+    b.wait_until_healthy();
+    writes(b, "main").await;
+    assert!(has(a, "main").await);
     cluster.members.iter_mut().for_each(|it| _ = it.stop());
     let [first, a, b] = &mut cluster.members[..] else {
         unreachable!("there are three")
