@@ -50,6 +50,16 @@ pub fn may_rejoin(own: &Standing, winner: &Standing) -> bool {
     is_covered || write == Position::default()
 }
 
+/// Whether `other` is in a history that a fork of `own` has left, or is a member of one and has since left it too.
+pub fn is_left_behind(other: &Standing, own: &Standing) -> bool {
+    let has_left = |fork: &Fork| {
+        let was_member = fork.left.iter().any(|it| it.id == other.member.id);
+        other.history.id == fork.parent
+            || was_member && other.forks.iter().any(|it| it.parent == fork.parent)
+    };
+    own.history.cluster_id == other.history.cluster_id && own.forks.iter().any(has_left)
+}
+
 /// Whether the voters of a cluster are a majority of its list. A cluster without a list always is.
 pub fn has_majority(cluster: &Standing) -> bool {
     cluster.list.is_empty() || is_majority_of(cluster, MemberList(&cluster.list))
@@ -67,8 +77,8 @@ fn is_majority_of(cluster: &Standing, list: MemberList<'_>) -> bool {
 
 /// Whether an operator has forced `forced` to leave the history of `old`.
 ///
-/// A cluster that has gone on without the forced member, and no longer lists it, ignores the force. That member is a retired
-/// machine, which may have been started only to read its data.
+/// A cluster that has removed the forced member ignores the force. That member is a retired machine, which may have been
+/// started only to read its data.
 fn has_left(forced: &Standing, old: &Standing) -> bool {
     let is_related = forced.history.cluster_id == old.history.cluster_id;
     let is_listed = || {
@@ -78,8 +88,7 @@ fn has_left(forced: &Standing, old: &Standing) -> bool {
     let binds = |fork: &Fork| match fork.overrides == old.history.id {
         true => old.voters().count() == 1 || is_listed(),
         false => {
-            let is_member = !old.removed.contains(&fork.member_id);
-            is_related && fork.parent == old.history.id && (is_member || is_listed())
+            is_related && fork.parent == old.history.id && !old.removed.contains(&fork.member_id)
         }
     };
     old.history.id != 0 && forced.forks.iter().any(|it| it.is_force() && binds(it))

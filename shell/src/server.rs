@@ -548,6 +548,7 @@ fn load_keys(config: &Config) -> anyhow::Result<(Authenticator, Option<Tls>, Dia
         Dialer {
             tls: Tls::start(config, Side::Peer)?,
             local_address: config.peer_local_address,
+            checks_names: false,
         },
     ))
 }

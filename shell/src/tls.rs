@@ -146,17 +146,33 @@ impl Tls {
         }
     }
 
-    /// Performs the handshake of an outgoing connection to this URL.
-    pub(crate) async fn connect(&self, stream: Stream, url: &Url) -> Result<MaybeTlsStream> {
+    /// Performs the handshake of an outgoing connection to this URL. With `checks_names`, the other side needs a certificate
+    /// with which it could also connect to this one.
+    pub(crate) async fn connect(
+        &self,
+        stream: Stream,
+        url: &Url,
+        checks_names: bool,
+    ) -> Result<MaybeTlsStream> {
         let host = match &url.endpoint {
             Endpoint::Tcp { host, .. } => host,
             Endpoint::Unix(_) => "localhost",
         };
         let name = ServerName::try_from(host.to_owned())?;
-        let connected = self.handshake(async |configs| {
-            TlsConnector::from(configs.client)
+        let shared = Arc::clone(&self.0);
+        let connected = self.handshake(async move |configs| {
+            let stream = TlsConnector::from(configs.client)
                 .connect(name, stream)
-                .await
+                .await?;
+            let chain = stream.get_ref().1.peer_certificates();
+            if let Some(leaf) = chain.and_then(<[_]>::first).filter(|_| checks_names) {
+                shared
+                    .files
+                    .lock()
+                    .check_member(leaf)
+                    .map_err(io::Error::other)?;
+            }
+            Ok(stream)
         });
         let stream = connected.await.map_err(|error| anyhow!(explain(&error)))?;
         Ok(Either::Right(Box::new(stream.into())))

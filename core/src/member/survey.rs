@@ -24,7 +24,7 @@ use crate::api::command::{NewHistory, Request};
 use crate::api::history::Fork;
 use crate::api::join::{Intent, JoinRequest, JoinResponse, MemberList, Verdict};
 use crate::api::standing::{Answer, Details, Findings, Question, Rival, Standing, Yielded};
-use crate::survey::{Precedence, has_majority, may_rejoin, must_yield};
+use crate::survey::{Precedence, has_majority, is_left_behind, may_rejoin, must_yield};
 
 /// The members that a force has left may be gone for good. A cluster that has grown again asks them once in this many rounds.
 const LEFT_ROUNDS: u64 = 4;
@@ -279,9 +279,8 @@ impl Survey {
                 _ => Some(Action::Learn(other.applied, cluster.members)),
             });
         }
-        // The machine of a member that a force has left may since have gone to any other cluster.
-        let is_related = own.history.cluster_id == other.history.cluster_id;
-        if !is_related && listed(cx, &own).all(|it| it.1 != url) {
+        // The machine of a member that a force has left may since have gone to a drill, or to any other cluster.
+        if !is_left_behind(&other, &own) && listed(cx, &own).all(|it| it.1 != url) {
             return None;
         }
         if other.has_leader {

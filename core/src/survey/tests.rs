@@ -63,7 +63,7 @@ fn outcome(one: &Standing, other: &Standing) -> [Option<Precedence>; 2] {
 }
 
 #[test]
-fn a_force_wins_unless_the_other_cluster_has_gone_on_without_its_address() {
+fn a_force_wins_unless_the_other_cluster_has_removed_the_forced_member() {
     let mut old = standing(1, "bac", "abc");
     let mut new = forced(&old, 'a', "abc");
     new.has_leader = false;
@@ -71,9 +71,9 @@ fn a_force_wins_unless_the_other_cluster_has_gone_on_without_its_address() {
     let mut again = forced(&old, 'b', "b");
     again.forks[0].overrides = new.history.id;
     assert_eq!(outcome(&new, &again), [Some(Precedence::Force), None]);
-    // The old volume of a member that was replaced at the same address.
+    // It makes no difference that the address is listed again.
     old.removed.push('a'.into());
-    assert_eq!(outcome(&old, &new), [Some(Precedence::Force), None]);
+    assert_eq!(outcome(&old, &new), [None, Some(Precedence::Majority)]);
     let moved = Standing {
         removed: old.removed.clone(),
         ..standing(1, "bcd", "bcd")
@@ -82,6 +82,18 @@ fn a_force_wins_unless_the_other_cluster_has_gone_on_without_its_address() {
     (new.members, new.list) = (Vec::from_iter("ade".chars().map(address)), list("ade"));
     new.has_leader = true;
     assert_eq!(outcome(&new, &again), [None, Some(Precedence::Majority)]);
+}
+
+#[test]
+fn an_address_that_a_force_has_left_counts_only_while_it_has_those_data() {
+    let old = standing(1, "bac", "abc");
+    let new = forced(&old, 'a', "a");
+    assert!(is_left_behind(&old, &new) && is_left_behind(&forced(&old, 'b', "b"), &new));
+    let mut drill = forced(&new, 'b', "b");
+    drill.member.id = new.member.id;
+    let mut bootstrapped_again = old.clone();
+    bootstrapped_again.history.id = 7;
+    assert!(!is_left_behind(&drill, &new) && !is_left_behind(&bootstrapped_again, &new));
 }
 
 #[test]

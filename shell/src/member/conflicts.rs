@@ -113,7 +113,7 @@ impl Conflicts {
                 "This member keeps its data, which may have acknowledged writes that the other cluster lacks."
             }
             false => {
-                "This member keeps its data, and has acknowledged no write since the force or the restore."
+                "This member keeps its data, and has acknowledged no write since the force, the restore or the conversion."
             }
         };
         let (join, alone) = match self.is_managed {
@@ -138,7 +138,7 @@ impl Conflicts {
                 rival(&yielded.to)
             ),
             remedy: format!(
-                "{by_itself} join the other cluster, stop this member, save what you need with `metastore snapshot export`, {join}. To go on with this member's data instead, stop the other cluster, and restart this member once with `--force-new-cluster`{alone}."
+                "{by_itself} join the other cluster, stop this member, save what you need with `metastore snapshot export`, {join}. Include any `--wal-dir` in the export and the move. To go on with this member's data instead, stop the other cluster, and restart this member once with `--force-new-cluster`{alone}."
             ),
         }
     }

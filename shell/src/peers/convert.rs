@@ -58,6 +58,7 @@ impl ConversionPeers {
         let dialer = Dialer {
             tls: Tls::start(config, Side::Peer)?,
             local_address: config.peer_local_address,
+            checks_names: false,
         };
         let peers = Rc::new(Self {
             offer: offer.into(),

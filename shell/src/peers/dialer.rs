@@ -34,6 +34,8 @@ pub(crate) struct Dialer {
     pub(crate) tls: Option<Tls>,
     /// The source address of connections. By default the system chooses it.
     pub(crate) local_address: Option<IpAddr>,
+    /// Whether `--peer-cert-allowed-cn` and `--peer-cert-allowed-hostname` apply to the other side.
+    pub(crate) checks_names: bool,
 }
 
 /// An outgoing connection that remembers a TLS alert.
@@ -113,7 +115,7 @@ impl Dialer {
             let tls = self.tls.as_ref();
             let tls =
                 tls.context("cannot verify the peer, because --peer-trusted-ca-file is not set")?;
-            tls.connect(stream, url).await?
+            tls.connect(stream, url, self.checks_names).await?
         } else {
             Either::Left(stream)
         };

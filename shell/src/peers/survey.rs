@@ -26,6 +26,11 @@ impl Calls {
         member: &CallQueue,
     ) {
         self.0.retain(|_, counter| Rc::strong_count(counter) > 1);
+        // An answer can stop this member, so it must come from a process that could be a member.
+        let dialer = Dialer {
+            checks_names: true,
+            ..dialer.clone()
+        };
         for url in urls {
             let counter = self.0.entry(url.clone()).or_default();
             if Rc::strong_count(counter) > CALLS_MAX {

@@ -125,6 +125,16 @@ impl Files {
         Some(self.server_pair.value.as_ref()?.cert[0].to_vec())
     }
 
+    /// Applies the allowed names to the certificate of a dialled member. etcd applies them only to callers, so they count only
+    /// if this member's own listener has such a certificate.
+    pub(super) fn check_member(&self, der: &CertificateDer<'_>) -> Result<()> {
+        let (verifier, own) = (self.verifier(), self.server_pair.value.as_ref());
+        match own.is_some_and(|it| verifier.check_allowed(&it.cert[0]).is_ok()) {
+            true => verifier.check_allowed(der),
+            false => Ok(()),
+        }
+    }
+
     /// Each flag with the validity of its certificates. A chain lasts as long as all of them, and a file of CAs as any.
     pub(super) fn validities(&self) -> Vec<(String, Range<i64>)> {
         let validity = |der: &CertificateDer<'_>| {

@@ -48,13 +48,7 @@ impl Source {
             .expect("there is one");
         let log = read_wal(dir, &metadata).map_err(with_remedy)?;
         let (mut members, id) = (members_after(&metadata, &log)?, log.member_id);
-        // Members in the state `auto` share one command line, and nothing here can prove that the others have lost their data.
-        if config.force_new_cluster && config.is_managed() && config.initial_cluster.len() > 1 {
-            tracing::warn!(
-                "the conversion ignores --force-new-cluster, because other members are listed; to convert this member alone, \
-                 list only this member"
-            );
-        } else if config.force_new_cluster {
+        if is_forced(config) {
             let peer_urls = config
                 .initial_advertise_peer_urls
                 .iter()
@@ -144,6 +138,18 @@ impl Source {
             index_bytes,
         })
     }
+}
+
+/// Members in the state `auto` share one command line, and nothing here can prove that the others have lost their data.
+fn is_forced(config: &Config) -> bool {
+    let is_ignored = config.is_managed() && config.initial_cluster.len() > 1;
+    if config.force_new_cluster && is_ignored {
+        tracing::warn!(
+            "the conversion ignores --force-new-cluster, because other members are listed; to convert this member alone, \
+             list only this member"
+        );
+    }
+    config.force_new_cluster && !is_ignored
 }
 
 /// The size of a file and its CRC-32C.

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use metastore_checkers::careless::key;
 use metastore_proto::etcdserverpb::MemberAddRequest;
+use metastore_test_support::certificates::Authority;
 use metastore_test_support::cluster::{Cluster, get, put, status_text};
 use metastore_test_support::eventually::eventually;
 use metastore_test_support::forgery::forge;
@@ -376,6 +377,49 @@ async fn a_copy_of_a_sole_voter_reports_its_original() {
         report.to_string().contains("Cannot get the status"),
         "{report}"
     );
+}
+
+#[tokio::test]
+async fn a_drill_on_a_machine_that_a_force_has_left_stops_nothing() {
+    let mut cluster = after_force("new").await;
+    let [forced, spare, _] = &mut cluster.members[..] else {
+        unreachable!("there are three")
+    };
+    spare.wipe();
+    copy_directory(&forced.data_dir(), &spare.data_dir());
+    spare.set_cluster(&only(spare), "new");
+    spare.set_extra_flags(FORCE);
+    spare.start();
+    forced.start();
+    sleep(Duration::from_secs(4)).await;
+    assert_eq!(put(forced, "k", "v").await, Ok(()));
+}
+
+#[tokio::test]
+async fn only_a_process_with_an_allowed_certificate_can_make_a_member_yield() {
+    let (authority, mut cluster) = (Authority::new("ca"), Cluster::of(2, &[]));
+    authority.issue("web");
+    let mut flags = authority.flags();
+    flags.push("--peer-cert-allowed-cn=server".into());
+    cluster.use_tls(&flags);
+    cluster.start();
+    let [left, forced] = &mut cluster.members[..] else {
+        unreachable!("there are two")
+    };
+    for name in ["web", "server"] {
+        assert!(!left.stderr().contains("has yielded"));
+        let path = |extension| authority.path(&format!("{name}.{extension}"));
+        let pair = [
+            format!("--peer-cert-file={}", path("crt")),
+            format!("--peer-key-file={}", path("key")),
+        ];
+        let all = flags.iter().chain(&pair).map(String::as_str);
+        forced.stop();
+        forced.set_extra_flags(&Vec::from_iter(all.chain(FORCE.iter().copied())));
+        forced.start();
+        sleep(Duration::from_secs(4)).await;
+    }
+    logs(left, "has yielded").await;
 }
 
 #[tokio::test]

@@ -65,9 +65,9 @@ impl<S: Site> Careless<'_, '_, S> {
     fn err(&mut self) {
         let victims = self.operator.pick_some(&self.listed);
         let victim = self.operator.pick(&victims);
-        match self.operator.draw(11) {
+        match self.operator.draw(12) {
             0..3 => self.force(victim),
-            3 => self.force_all_survivors(),
+            3 | 10 => self.force_all_survivors(),
             4 => victims.iter().for_each(|it| {
                 self.operator.wipe(*it);
                 self.operator.restart(*it);

@@ -32,9 +32,12 @@ pub(super) fn run<S: Site>(operator: &mut Operator<'_, S>, count: usize) -> Resu
         history,
         first_volume,
     };
-    for _ in 0..count {
+    for done in 0..count {
         let victim = cluster.operator.pick(&cluster.machines);
-        match cluster.operator.draw(11) {
+        // Only a young cluster has the same terms and indexes as its first volume.
+        let is_young = done == 0 && cluster.first_volume.is_some();
+        match cluster.operator.draw(10) {
+            _ if is_young => cluster.mount_first_volume()?,
             0 => cluster.replace_disk(victim),
             1 => cluster.forget_force(victim),
             2 | 3 => cluster.run_drill()?,
@@ -223,7 +226,7 @@ impl<S: Site> Healthy<'_, '_, S> {
             ..Network::default()
         });
         let is_manual = operator.draw(2) == 0;
-        for _ in 0..=operator.draw(6) {
+        for _ in 0..[1, 1, 3, 7][operator.draw(4)] {
             let flags = Flags {
                 is_manual,
                 ..usual.clone()
