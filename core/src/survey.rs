@@ -38,14 +38,22 @@ pub fn must_yield(own: &Standing, other: &Standing) -> Option<Precedence> {
 }
 
 /// Whether `own` can give up its data and join `winner`, without losing a write that was acknowledged after the two parted.
-pub fn may_rejoin(own: &Standing, winner: &Standing) -> bool {
+/// `checksum` is that of its newest revision.
+pub fn may_rejoin(own: &Standing, checksum: Option<u32>, winner: &Standing) -> bool {
     let write = own.last_write;
     // A member that was itself forced may have made its last write in an earlier history.
     let later_fork = own.forks.iter().find(|it| it.index >= write.index);
     let written_in = later_fork.map_or(own.history.id, |it| it.parent);
+    // Terms and indexes repeat after one voter's disk has been rolled back, so the data must agree too. That cannot be checked
+    // for the writes of a survivor that was ahead of the forced member.
+    let has_revision = checksum.is_some() && checksum == winner.callers_checksum;
+    let covers = |fork: &Fork| {
+        let is_reported = write.index > fork.index && fork.has_later(write);
+        fork.covers(write, own.membership_index) && (has_revision || is_reported)
+    };
     let mut forks = winner.forks.iter();
     let is_covered = own.history.cluster_id == winner.history.cluster_id
-        && forks.any(|it| it.parent == written_in && it.covers(write, own.membership_index));
+        && forks.any(|it| it.parent == written_in && covers(it));
     // Restored or converted data count as writes, because nothing proves that the winner has them.
     is_covered || write == Position::default()
 }
@@ -111,10 +119,9 @@ fn has_weaker_claim(own: &Standing, other: &Standing) -> bool {
     if is_rollback_of(other, own) {
         return size(own) < size(other);
     }
-    let mut addresses = other.addresses().chain(other.left_addresses());
-    if !addresses.any(|it| own.member.is(it)) {
-        // That cluster has never heard of this member. It may have been bootstrapped by mistake on the machines to which this
-        // one is growing or moving.
+    if !other.addresses().any(|it| own.member.is(it)) {
+        // That cluster makes no claim to this member. It may be a retired machine that was forced, or have been bootstrapped by
+        // mistake on the machines to which this one is growing or moving.
         let list = MemberList(&own.list);
         return !has_majority(own)
             && list.names().contains(&*own.member.name)

@@ -94,9 +94,14 @@ impl Fork {
     /// of a term in order, so an entry is no younger than a later one of its term. Neither holds for old volumes of an
     /// earlier membership, which can be a quorum that uses those terms again.
     pub fn covers(&self, write: Position, membership_index: u64) -> bool {
-        let is_no_older = |it: &Position| it.term == write.term && it.index >= write.index;
         membership_index >= self.membership_index
-            && (write.term < self.committed_term || self.earlier.iter().any(is_no_older))
+            && (write.term < self.committed_term || self.has_later(write))
+    }
+
+    /// Whether `write`, or a later entry of its term, is known to have existed before the force.
+    pub fn has_later(&self, write: Position) -> bool {
+        let mut earlier = self.earlier.iter();
+        earlier.any(|it| it.term == write.term && it.index >= write.index)
     }
 }
 

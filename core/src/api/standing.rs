@@ -90,6 +90,9 @@ pub struct Standing {
     /// Its revision when it first found another cluster that is still serving.
     #[prost(int64, optional, tag = "15")]
     pub contested_revision: Option<i64>,
+    /// In an answer to another history, a checksum of what the caller's newest revision has written here, if that is still known.
+    #[prost(fixed32, optional, tag = "16")]
+    pub callers_checksum: Option<u32>,
 }
 
 impl Standing {

@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use self::refusals::Refusals;
-use self::standing::{own_list, standing};
+use self::standing::{checksum_of, own_list, standing};
 use super::Output;
 use super::context::Context;
 use super::divergence::is_sole_voter;
@@ -300,10 +300,11 @@ impl Survey {
         (url, other): (&str, &Standing),
     ) -> Option<Action> {
         let since = self.outranked.remove(url).unwrap_or(cx.now);
+        let may_rejoin = || may_rejoin(own, checksum_of(cx, own.revision), other);
         if own.has_yielded {
             let is_listed = other.addresses().any(|it| own.member.is(it));
             let is_open = is_listed && other.has_leader && !own_list(cx).is_empty();
-            let rejoins = is_open && may_rejoin(own, other);
+            let rejoins = is_open && may_rejoin();
             return rejoins.then_some(Action::Retire(other.history.cluster_id));
         }
         // A member that is catching up knows neither the members nor the list of its own cluster.
@@ -320,7 +321,7 @@ impl Survey {
             to: rival(url, other),
             by_force: precedence == Precedence::Force,
             // Only the data of a restore or a conversion have the term 0.
-            may_have_writes: own.last_write.term > 0 && !may_rejoin(own, other),
+            may_have_writes: own.last_write.term > 0 && !may_rejoin(),
         }))
     }
 

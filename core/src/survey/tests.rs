@@ -58,6 +58,15 @@ pub(super) fn forced(parent: &Standing, letter: char, listed: &str) -> Standing 
     forced
 }
 
+/// Whether `own` may rejoin a winner that has its newest revision.
+fn rejoins(own: &Standing, winner: &Standing) -> bool {
+    let winner = Standing {
+        callers_checksum: Some(7),
+        ..winner.clone()
+    };
+    may_rejoin(own, Some(7), &winner)
+}
+
 fn outcome(one: &Standing, other: &Standing) -> [Option<Precedence>; 2] {
     [must_yield(one, other), must_yield(other, one)]
 }
@@ -81,7 +90,32 @@ fn a_force_wins_unless_the_other_cluster_has_removed_the_forced_member() {
     assert_eq!(outcome(&moved, &new), [None, Some(Precedence::Majority)]);
     (new.members, new.list) = (Vec::from_iter("ade".chars().map(address)), list("ade"));
     new.has_leader = true;
-    assert_eq!(outcome(&new, &again), [None, Some(Precedence::Majority)]);
+    assert_eq!(outcome(&new, &again), [None, None]);
+}
+
+#[test]
+fn a_retired_machine_that_is_forced_does_not_stop_a_forced_cluster() {
+    let old = standing(1, "abc", "abc");
+    let reader = Standing {
+        revision: 50,
+        ..forced(&old, 'c', "c")
+    };
+    for listed in ["", "a", "ade"] {
+        assert_eq!(outcome(&forced(&old, 'a', listed), &reader), [None, None]);
+    }
+}
+
+#[test]
+fn a_member_rejoins_only_if_the_winner_has_its_data_or_was_told_of_them() {
+    let mut old = standing(1, "bac", "abc");
+    let mut new = forced(&old, 'a', "abc");
+    for (own, theirs) in [(Some(7), Some(8)), (Some(7), None), (None, None)] {
+        new.callers_checksum = theirs;
+        assert!(!may_rejoin(&old, own, &new));
+    }
+    old.last_write.index = 12;
+    new.forks[0].earlier = vec![old.last_write];
+    assert!(may_rejoin(&old, Some(7), &new));
 }
 
 #[test]
@@ -159,22 +193,22 @@ fn a_member_rejoins_only_if_the_force_came_after_its_last_write() {
     let new = forced(&old, 'a', "abc");
     for (term, index, expected) in [(2, 9, true), (1, 50, true), (2, 10, false), (3, 4, false)] {
         old.last_write = Position { term, index };
-        assert_eq!(may_rejoin(&old, &new), expected, "{term} {index}");
+        assert_eq!(rejoins(&old, &new), expected, "{term} {index}");
     }
     // An old volume may have committed this write by itself.
     let mut grown = new.clone();
     (old.last_write.term, grown.forks[0].membership_index) = (1, 5);
-    assert!(may_rejoin(&old, &new) && !may_rejoin(&old, &grown));
+    assert!(rejoins(&old, &new) && !rejoins(&old, &grown));
     // The same position means another entry after a force, and in another cluster.
     let mut sibling = forced(&old, 'b', "abc");
-    assert!(may_rejoin(&sibling, &new));
+    assert!(rejoins(&sibling, &new));
     sibling.forks[0].index = 8;
-    assert!(!may_rejoin(&sibling, &new));
+    assert!(!rejoins(&sibling, &new));
     let restored = Standing {
         last_write: Position { term: 0, index: 1 },
         ..standing(2, "b", "abc")
     };
-    assert!(!may_rejoin(&restored, &new));
+    assert!(!rejoins(&restored, &new));
 }
 
 proptest! {
@@ -315,5 +349,5 @@ fn a_rollback_yields_to_the_membership_that_it_has_missed() {
     assert_eq!(outcome(&old, &current), [None, None]);
     current.membership_index = 20;
     assert_eq!(outcome(&old, &current), [Some(Precedence::Majority), None]);
-    assert!(!may_rejoin(&old, &current));
+    assert!(!rejoins(&old, &current));
 }

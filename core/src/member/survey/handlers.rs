@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::standing::own_list;
+use super::standing::{checksum_of, own_list};
 use super::{Action, refusals};
 use crate::api::command::Request;
 use crate::api::standing::{Answer, Details, Question, Yielded};
@@ -16,10 +16,14 @@ use crate::raft::types::Vote;
 impl Member {
     /// Answers another process. Afterwards, pass the question as [`Input::Question`](crate::member::Input::Question).
     pub fn answer(&self, question: &Question) -> Answer {
+        let mut own = self.survey.standing(&self.cx);
+        let caller = question.details.standing.as_ref();
+        let rival = caller.filter(|it| it.history.differs_from(own.history));
+        own.callers_checksum = rival.and_then(|it| checksum_of(&self.cx, it.revision));
         Answer {
             response: self.reconciler.response(&self.cx, &question.request),
             details: Details {
-                standing: Some(self.survey.standing(&self.cx)),
+                standing: Some(own),
                 ..Details::default()
             },
         }

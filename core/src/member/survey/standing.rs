@@ -5,10 +5,22 @@ use crate::api::standing::Standing;
 use crate::member::context::Context;
 use crate::raft::lineage;
 
+/// One revision may delete millions of keys.
+const CHECKSUM_RECORDS_MAX: usize = 16;
+
 /// The member's own [`MemberList`](crate::api::join::MemberList). It is empty without `--initial-cluster-state auto`.
 pub(super) fn own_list(cx: &Context) -> &str {
     let attributes = cx.config.attributes.as_ref();
     attributes.map_or("", |it| &it.member_list)
+}
+
+/// A checksum of the first records that a revision has written. It is `None` if they are compacted or yet to come.
+pub(super) fn checksum_of(cx: &Context, revision: i64) -> Option<u32> {
+    let view = cx.state_machine.borrow().state.kv().view();
+    let records = view.records(view.readable(revision.max(1)).ok()?);
+    let first = records.iter().take(CHECKSUM_RECORDS_MAX);
+    // The first revision is that of the empty store.
+    (revision == 1 || !records.is_empty()).then(|| first.fold(0, |crc, it| it.append_to_crc(crc)))
 }
 
 pub(super) fn standing(cx: &Context, has_yielded: bool) -> Standing {
@@ -52,6 +64,7 @@ pub(super) fn standing(cx: &Context, has_yielded: bool) -> Standing {
         has_yielded,
         forces_from: None,
         contested_revision: None,
+        callers_checksum: None,
         last_write: tail.last_write,
         revision: data.state.kv().revision(),
         applied: published.applied,
