@@ -20,6 +20,7 @@ use std::time::Duration;
 
 use super::context::Context;
 use super::kept::Kept;
+use crate::api::history::Address;
 use crate::raft::message::Body;
 use crate::raft::metrics;
 use crate::raft::network::{Reply, Request};
@@ -342,11 +343,12 @@ pub(super) fn is_removed(cx: &Context, id: u64) -> bool {
     cx.state_machine.borrow().state.removed().contains(&id)
 }
 
-/// Whether a force has left member `id` behind. It must not be told that it was removed, because its history goes on without
+/// Member `id`, if a force has left it behind. It must not be told that it was removed, because its history goes on without
 /// this one. Its survey decides what becomes of it.
-pub(super) fn was_left(cx: &Context, id: u64) -> bool {
-    let forks = || cx.state_machine.borrow().state.cluster().forks();
-    is_removed(cx, id) && forks().iter().flat_map(|it| &it.left).any(|it| it.id == id)
+pub(super) fn left_member(cx: &Context, id: u64) -> Option<Address> {
+    let forks = is_removed(cx, id).then(|| cx.state_machine.borrow().state.cluster().forks())?;
+    let mut left = forks.into_iter().flat_map(|it| it.left);
+    left.find(|it| it.id == id)
 }
 
 /// Whether a request must be rejected because its sender was removed. The current leader is exempt, because it hands

@@ -6,7 +6,7 @@ use super::Member;
 use super::check_quorum::is_sent_by_leader;
 use super::context::Context;
 use super::divergence::{Leader, check_append, has_other_leader};
-use super::member_discovery::{is_from_removed, is_removed, was_left};
+use super::member_discovery::{is_from_removed, is_removed, left_member};
 use super::read_index;
 use super::value_repair::ValueRepair;
 use crate::member::Output;
@@ -104,7 +104,7 @@ impl Member {
         let PeerMessage { call, body } = message;
         match body {
             Body::Reply(reply) => self.handle_reply(from, call, reply),
-            _ if was_left(&self.cx, from) => {}
+            _ if left_member(&self.cx, from).is_some() => {}
             body if is_from_removed(&self.cx, from, &body) => {
                 let mut outbox = self.cx.outbox.borrow_mut();
                 outbox.reply(from, call, Reply::Removed);

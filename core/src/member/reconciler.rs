@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::context::Context;
-use super::member_discovery::is_removed;
+use super::member_discovery::{is_removed, left_member};
 use crate::api::join::{
     ClusterDescription, Intent, JoinRequest, JoinResponse, MemberList, Obstacle, Verdict,
 };
@@ -92,7 +92,10 @@ impl Reconciler {
     }
 
     fn verdict(&self, cx: &Context, request: &JoinRequest) -> Verdict {
-        if request.id == 0 || is_removed(cx, request.id) {
+        // Release 0.2.0 would give up its data if it were told that it is removed. A member without a name never had any.
+        if left_member(cx, request.id).is_some_and(|it| !it.name.is_empty()) {
+            Verdict::Wait(Obstacle::ForeignData)
+        } else if request.id == 0 || is_removed(cx, request.id) {
             Verdict::Removed
         } else if members(cx).any(|it| it.id == request.id) {
             Verdict::Added

@@ -1,12 +1,29 @@
 //! When a running member asks, and when it yields. `survey/tests.rs` has the rules themselves.
 
 use super::*;
-use crate::api::join::{Intent, JoinRequest};
+use crate::api::command::MemberAttributes;
+use crate::api::join::{Intent, JoinRequest, JoinResponse, Obstacle, Verdict};
 use crate::api::standing::{Answer, Details, Question};
+use crate::state::cluster::VERSION;
 
 /// Returns member 1 after a force, and the answer of another forced member that has a higher revision.
 fn outranked() -> (Cluster, Answer) {
+    outranked_by("")
+}
+
+/// The other member has published this name.
+fn outranked_by(name: &str) -> (Cluster, Answer) {
     let mut cluster = Cluster::new(3);
+    let attributes = Some(MemberAttributes {
+        member_id: 2,
+        name: name.into(),
+        version: VERSION,
+        ..MemberAttributes::default()
+    });
+    cluster.start_with(MemberConfig {
+        attributes: attributes.filter(|_| !name.is_empty()),
+        ..settings(2, 3, 1)
+    });
     cluster.pass(Duration::from_secs(5));
     cluster.disks.get_mut(&1).expect("a disk").force(1);
     cluster.members.clear();
@@ -67,5 +84,18 @@ fn a_forced_member_never_stops_asking_those_that_it_has_left() {
         member.handle(cluster.now, Input::Tick);
         let outputs = Vec::from_iter(std::iter::from_fn(|| member.poll_output()));
         assert!(outputs.iter().any(|it| matches!(it, Output::Ask { .. })));
+    }
+}
+
+#[test]
+fn a_member_that_a_force_has_left_is_told_of_its_removal_only_if_it_never_started() {
+    for (name, expected) in [
+        ("m2", Verdict::Wait(Obstacle::ForeignData)),
+        ("", Verdict::Removed),
+    ] {
+        let JoinResponse::Member(_, verdict) = outranked_by(name).1.response else {
+            panic!("a member answers")
+        };
+        assert_eq!(verdict, expected);
     }
 }
