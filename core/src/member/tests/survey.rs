@@ -6,7 +6,7 @@ use crate::api::join::{Intent, JoinRequest, JoinResponse, Obstacle, Verdict};
 use crate::api::standing::{Answer, Details, Question};
 use crate::state::cluster::VERSION;
 
-/// Returns member 1 after a force, and the answer of another forced member that has a higher revision.
+/// Returns member 1 after a force, and the answer of another forced member that has added it as a learner.
 fn outranked() -> (Cluster, Answer) {
     outranked_by("")
 }
@@ -43,9 +43,9 @@ fn outranked_by(name: &str) -> (Cluster, Answer) {
     let mut answer = cluster.members[&1].answer(&Question { request, details });
     let other = answer.details.standing.as_mut().expect("a standing");
     std::mem::swap(&mut other.member, &mut other.forks[0].left[0]);
-    other.members = vec![other.member.clone()];
+    other.members.push(other.member.clone());
+    other.learners = vec![1];
     other.history.id += 1;
-    other.revision += 1;
     (cluster, answer)
 }
 
