@@ -146,8 +146,8 @@ impl Tls {
         }
     }
 
-    /// Performs the handshake of an outgoing connection to this URL. With `checks_names`, the other side needs a certificate
-    /// with which it could also connect to this one.
+    /// Performs the handshake of an outgoing connection to this URL. With `checks_names`, the allowed names may also apply
+    /// to the other side's certificate, as `Files::check_member` decides.
     pub(crate) async fn connect(
         &self,
         stream: Stream,

@@ -87,8 +87,8 @@ impl Fork {
         self.missed_membership == 0
     }
 
-    /// Whether a log of the parent whose last client write is at `write` provably has no write that was acknowledged after
-    /// the force. That log has applied the membership at `membership_index`.
+    /// Whether a log of the parent whose last client write is at `write` has no write that was acknowledged after the
+    /// force, provided that no disk was rolled back. That log has applied the membership at `membership_index`.
     ///
     /// An entry from before the committed term is either in the forced log, or can never commit. One leader writes all entries
     /// of a term in order, so an entry is no younger than a later one of its term. Neither holds for old volumes of an

@@ -66,7 +66,7 @@ impl Member {
         self.survey.report(&mut self.cx);
     }
 
-    /// Handles call number `call` of a leader that lacks entries of this member. `last` says so.
+    /// Handles a call of a leader that lacks entries of this member. `last` is the output with which this member would stop.
     pub(in crate::member) fn handle_divergence(
         &mut self,
         leader: (u64, Vote),
