@@ -3,7 +3,8 @@
 # release without series of backups, which has cluster version 2. Needs etcdctl.
 set -euo pipefail
 program=$(realpath "$1") here=$(realpath "$(dirname "$0")")
-cd "$(mktemp -d)"
+folder=$(mktemp -d)
+cd "$folder"
 export ETCDCTL_ENDPOINTS=http://127.0.0.1:23790
 "$program" --name one --data-dir data --listen-peer-urls http://127.0.0.1:23800 --log-level error \
     --listen-client-urls $ETCDCTL_ENDPOINTS --advertise-client-urls $ETCDCTL_ENDPOINTS \

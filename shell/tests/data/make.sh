@@ -3,7 +3,8 @@
 # Run it once for each cluster version, with the release that has it. Needs etcdctl and curl.
 set -euo pipefail
 program=$(realpath "$1") version=$2 here=$(realpath "$(dirname "$0")")
-cd "$(mktemp -d)"
+folder=$(mktemp -d)
+cd "$folder"
 export ETCDCTL_ENDPOINTS=http://127.0.0.1:23790
 start() {
     "$program" --name one --data-dir data --listen-peer-urls http://127.0.0.1:23800 --log-level error --bcrypt-cost 4 \
