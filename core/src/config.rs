@@ -116,6 +116,8 @@ pub struct SurveyConfig {
     pub peer_urls: Vec<String>,
     /// The last [`Output::Yielded`](crate::member::Output::Yielded) on this data directory, unless it has been forced since.
     pub yielded: Option<Yielded>,
+    /// Whether this process was started with `--force-new-cluster`, whether or not that took effect.
+    pub has_force_flag: bool,
 }
 
 /// Decides which values a member keeps in memory. Members of one cluster may differ in it.

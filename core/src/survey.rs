@@ -37,19 +37,28 @@ pub fn must_yield(own: &Standing, other: &Standing) -> Option<Precedence> {
     loses.then_some(Precedence::Majority)
 }
 
+/// The forced member, if `own` must yield to `other` only because it has not removed that one.
+pub fn forced_member(own: &Standing, other: &Standing) -> Option<u64> {
+    let mut forces = other.forks.iter().filter(|it| it.is_force());
+    let is_overridden = forces.clone().any(|it| it.overrides == own.history.id);
+    let fork = forces.find(|it| it.parent == own.history.id)?;
+    (has_left(other, own) && !is_overridden).then_some(fork.member_id)
+}
+
 /// Whether `own` can give up its data and join `winner`, without losing a write that was acknowledged after the two parted.
-/// `checksum` is that of its newest revision.
-pub fn may_rejoin(own: &Standing, checksum: Option<u32>, winner: &Standing) -> bool {
+/// `checksums` are those of its newest revisions, as in [`Standing::callers_checksums`].
+pub fn may_rejoin(own: &Standing, checksums: &[u32], winner: &Standing) -> bool {
     let write = own.last_write;
     // A member that was itself forced may have made its last write in an earlier history.
     let later_fork = own.forks.iter().find(|it| it.index >= write.index);
     let written_in = later_fork.map_or(own.history.id, |it| it.parent);
     // Terms and indexes repeat after one voter's disk has been rolled back, so the data must agree too. That cannot be checked
     // for the writes of a survivor that was ahead of the forced member.
-    let has_revision = checksum.is_some() && checksum == winner.callers_checksum;
+    let mut pairs = checksums.iter().zip(&winner.callers_checksums);
+    let has_data = pairs.len() > 0 && pairs.all(|(own, theirs)| own == theirs);
     let covers = |fork: &Fork| {
         let is_reported = write.index > fork.index && fork.has_later(write);
-        fork.covers(write, own.membership_index) && (has_revision || is_reported)
+        fork.covers(write, own.membership_index) && (has_data || is_reported)
     };
     let mut forks = winner.forks.iter();
     let is_covered = own.history.cluster_id == winner.history.cluster_id
@@ -130,10 +139,11 @@ fn has_weaker_claim(own: &Standing, other: &Standing) -> bool {
     }
     match (has_majority(own), has_majority(other)) {
         // A list of old and new machines also makes a minority of a cluster beside one that was bootstrapped by mistake.
-        (false, true) => other.revision > 1 || own.revision == 1 || own.members.len() == 1,
+        // That one has nothing to lose, so it yields although it is the majority.
+        (false, true) => other.revision > 1 || own.revision == 1,
+        (true, false) => own.last_write == Position::default() && other.revision > 1,
         (false, false) => rank(own, other).is_lt(),
         (true, true) => is_forced_relative(own, other) && rank(own, other).is_lt(),
-        (true, false) => false,
     }
 }
 

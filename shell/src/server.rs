@@ -127,6 +127,9 @@ pub enum StartError {
     /// The system allows too few open files.
     #[error(transparent)]
     FileLimit(#[from] TooFewFiles),
+    /// See [`Stopped::Resumes`].
+    #[error("this member must start again")]
+    Resumes,
     /// See [`Stopped::Rejoins`].
     #[error("member {:x} has to rejoin its cluster", .0.member_id)]
     Rejoins(Owner),
@@ -159,6 +162,8 @@ pub enum Stopped {
     /// This member is in the state `auto`, and was removed, has confirmed damage, or has yielded without writes of its own.
     /// Start a new process, and pass this to [`Server::start`].
     Rejoins(Owner),
+    /// This member has yielded to a force that does not count. Start a new process.
+    Resumes,
     /// The member's data do not fit its cluster: it has lost data, its leader lacks data, or the data are from a newer
     /// release. The text says what to do.
     Diverged(String),
@@ -324,7 +329,7 @@ impl Server {
                 .find(|it| matches!(it, Stopped::Signal(_)))
         };
         match stopped {
-            Stopped::Rejoins(_) => signal().unwrap_or(stopped),
+            Stopped::Rejoins(_) | Stopped::Resumes => signal().unwrap_or(stopped),
             other => other,
         }
     }
@@ -507,6 +512,7 @@ impl From<Stopped> for StartError {
     fn from(stopped: Stopped) -> Self {
         Self::Data(match stopped {
             Stopped::Rejoins(it) => return Self::Rejoins(it),
+            Stopped::Resumes => return Self::Resumes,
             Stopped::DiskFailed(reason) | Stopped::Diverged(reason) => reason,
             Stopped::Removed => threads::REMOVED.into(),
             Stopped::Panicked => "the member thread panicked before it was ready".into(),

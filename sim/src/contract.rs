@@ -161,6 +161,7 @@ fn is_last(output: &Output) -> bool {
         Output::ValueLost { .. }
             | Output::Removed
             | Output::Retired { .. }
+            | Output::Resumes
             | Output::Diverged { .. }
             | Output::Disputed { .. }
             | Output::LostDirectory { .. }

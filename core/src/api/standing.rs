@@ -90,9 +90,10 @@ pub struct Standing {
     /// Its revision when it first found another cluster that is still serving.
     #[prost(int64, optional, tag = "15")]
     pub contested_revision: Option<i64>,
-    /// In an answer to another history, a checksum of what the caller's newest revision has written here, if that is still known.
-    #[prost(fixed32, optional, tag = "16")]
-    pub callers_checksum: Option<u32>,
+    /// In an answer to another history, checksums of what the caller's newest revision and those before it have written here,
+    /// newest first and as far as that is still known. They also cover the present users, roles and quotas.
+    #[prost(fixed32, repeated, tag = "16")]
+    pub callers_checksums: Vec<u32>,
 }
 
 impl Standing {
@@ -144,7 +145,7 @@ pub struct Rival {
     pub history: History,
 }
 
-/// Why a member has stopped serving for good. The caller stores it, and passes it to each later process on the same data.
+/// Why a member has stopped serving. The caller stores it, and passes it to each later process on the same data.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Yielded {
     /// The member that has yielded.
@@ -153,8 +154,15 @@ pub struct Yielded {
     pub to: Rival,
     /// Whether that side was forced to leave this one. Otherwise it has the better claim to the listed members.
     pub by_force: bool,
+    /// The member that was forced out of this history, or 0. The force does not count if this history has removed it.
+    #[serde(default)]
+    pub forced_member: u64,
     /// Whether this member may have acknowledged writes since the two sides parted.
     pub may_have_writes: bool,
+    /// Whether its last process was started with a `--force-new-cluster` that no other member can object to. The next start
+    /// must then ignore that flag: it has only been left in place, and a restart must not overturn the winner.
+    #[serde(default)]
+    pub ignores_force: bool,
 }
 
 /// What a member has found at the addresses that it knows. It is only for the operator.
@@ -164,9 +172,11 @@ pub struct Findings {
     pub yielded: Option<Yielded>,
     /// The members of other histories that have answered with a leader, or have called with one under this cluster's id.
     pub serving: Vec<Rival>,
-    /// The members of other histories that have answered without one.
+    /// The names and URLs of the members that a force has left, and that answer with a release that never yields.
+    pub unyielding: Vec<(String, String)>,
+    /// The members of other histories that have answered without a leader.
     pub stopped: Vec<Rival>,
-    /// The members of other histories that have recently called, and that list this member. Their claims are unverified.
+    /// The members of other histories that have recently called, and that list this member or once did. Their claims are unverified.
     pub callers: Vec<Rival>,
     /// The names of the members that act as leaders, and whose logs lack entries that this member has.
     pub refused_leaders: Vec<String>,

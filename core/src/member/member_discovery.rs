@@ -267,13 +267,13 @@ impl MemberDiscovery {
     }
 
     /// Whether this member was removed. A leader that removes itself hands over first. Replies from peers count only
-    /// while there is no leader and no known fork: a member that release 0.2.0 has forced reports all others as removed,
+    /// while there is no leader and no sign of a fork: a member that release 0.2.0 has forced reports all others as removed,
     /// although they may have writes that it lacks.
     pub(super) fn is_removed(
         &self,
         cx: &Context,
         is_raft_leader: bool,
-        has_found_fork: impl Fn() -> bool,
+        may_be_forked: impl Fn() -> bool,
     ) -> bool {
         // A later entry may make it a new cluster.
         let is_forced = || {
@@ -284,7 +284,7 @@ impl MemberDiscovery {
         };
         let by_own_log = is_removed(cx, cx.id) && !is_raft_leader && !is_forced();
         let by_others =
-            || cx.leader().is_none() && self.is_removed_by_majority(cx) && !has_found_fork();
+            || cx.leader().is_none() && self.is_removed_by_majority(cx) && !may_be_forked();
         by_own_log || by_others()
     }
 

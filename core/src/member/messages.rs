@@ -35,8 +35,9 @@ impl Member {
         if let Err(last) =
             directories.handle_handshake(&mut self.cx, (from, directory), known, is_member)
         {
-            self.stop(*last);
+            return self.stop(*last);
         }
+        self.stop_if_outgrown(from, false);
     }
 
     /// Handles a peer's message, unless the check of the peer's data directory id holds or drops it.

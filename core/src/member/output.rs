@@ -39,6 +39,9 @@ pub enum Output {
     /// This member has yielded to another history, and no longer participates. Store this with its data, and keep it running,
     /// so that it can tell its operator and other processes.
     Yielded(Box<Yielded>),
+    /// This member has yielded to the force of a member that its own cluster had already removed. Forget the
+    /// [`Output::Yielded`], and start it again on the same data.
+    Resumes,
     /// This member, which is in the state `auto`, gives up its id and no longer participates. Stop it, and run a
     /// [`Joiner`](crate::survey::joiner::Joiner) in its place.
     Retired {

@@ -11,7 +11,7 @@
 //! - The handshakes of other peers, which list all ids that they know.
 //! - The attributes in the replicated state. Only this source can replace an id that is already known.
 //!
-//! A member stops if a handshake or the replicated state has a different id for its own directory.
+//! A member stops if a member's handshake or the replicated state has a different id for its own directory.
 //!
 //! Releases before cluster version 3 send no id. Their members are accepted until the cluster version reaches 3.
 
@@ -84,6 +84,8 @@ pub(super) struct PeerDirectories {
     /// By peer: a member for which its last handshake listed another directory than the one known then. It stays if
     /// that peer's log replaces the known one.
     disputes: BTreeMap<u64, u64>,
+    /// By sender that is no member: the other directory that its last handshake listed for this member.
+    claims: BTreeMap<u64, u64>,
 }
 
 impl PeerDirectories {
@@ -96,6 +98,7 @@ impl PeerDirectories {
             unsaved: BTreeMap::new(),
             held: Vec::new(),
             disputes: BTreeMap::new(),
+            claims: BTreeMap::new(),
         };
         if this.own != 0 {
             this.check.known = saved;
@@ -121,14 +124,17 @@ impl PeerDirectories {
         if self.check.check(from, directory).is_err() {
             return Ok(());
         }
-        if let Some(&known) = listed.get(&cx.id).filter(|it| **it != self.own)
-            && (is_member(cx, from) || has_bootstrapped_alone(cx))
-        {
-            let peer = Some(from);
-            return Err(Box::new(Output::LostDirectory { known, peer }));
-        }
         if self.disputes.len() >= DISPUTES_MAX {
             self.disputes.retain(|id, _| is_member(cx, *id));
+            self.claims.clear();
+        }
+        self.claims.remove(&from);
+        if let Some(&known) = listed.get(&cx.id).filter(|it| **it != self.own) {
+            if is_member(cx, from) {
+                let peer = Some(from);
+                return Err(Box::new(Output::LostDirectory { known, peer }));
+            }
+            self.claims.insert(from, known);
         }
         let differs = |(id, it): &(&u64, &u64)| self.check.check(**id, **it).is_err();
         match listed.iter().find(differs) {
@@ -221,6 +227,12 @@ impl PeerDirectories {
         }
         self.save(cx, known);
         Ok(())
+    }
+
+    /// The output with which this member would stop, if it believed that it has lost the data of a cluster with `sender`.
+    pub(super) fn claim_of(&self, cx: &Context, sender: u64) -> Option<Output> {
+        let (known, peer) = (*self.claims.get(&sender)?, Some(sender));
+        has_bootstrapped_alone(cx).then_some(Output::LostDirectory { known, peer })
     }
 
     /// A member for which `peer` and this member have recorded different directory ids. If there is one, either `peer`

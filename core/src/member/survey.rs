@@ -5,7 +5,7 @@
 //!
 //! Only an answer is evidence. An incoming call merely makes this member ask the caller's address sooner.
 //!
-//! A member that yields leaves raft for good and refuses all clients, but it keeps asking and answering.
+//! A member that yields leaves raft and refuses all clients, but it keeps asking and answering.
 
 mod handlers;
 mod refusals;
@@ -16,15 +16,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use self::refusals::Refusals;
-use self::standing::{checksum_of, own_list, standing};
+use self::standing::{checksums_of, own_list, standing};
 use super::Output;
 use super::context::Context;
 use super::divergence::is_sole_voter;
 use crate::api::command::{NewHistory, Request};
-use crate::api::history::Fork;
-use crate::api::join::{Intent, JoinRequest, JoinResponse, MemberList, Verdict};
+use crate::api::history::{Fork, Position};
+use crate::api::join::{
+    ClusterDescription, Intent, JoinRequest, JoinResponse, MemberList, Verdict,
+};
 use crate::api::standing::{Answer, Details, Findings, Question, Rival, Standing, Yielded};
-use crate::survey::{Precedence, has_majority, is_left_behind, may_rejoin, must_yield};
+use crate::survey::{
+    Precedence, forced_member, has_majority, is_left_behind, may_rejoin, must_yield,
+};
 
 /// The members that a force has left may be gone for good. A cluster that has grown again asks them once in this many rounds.
 const LEFT_ROUNDS: u64 = 4;
@@ -45,10 +49,12 @@ pub(super) struct Survey {
     began: Option<Duration>,
     /// The members of other histories by URL, each with the round in which it answered.
     rivals: BTreeMap<String, (u64, Standing)>,
+    /// The members that a force has left and that run release 0.2.0, by URL, each with the round of its answer and its name.
+    unyielding: BTreeMap<String, (u64, String)>,
     /// The URLs of those that have the better claim, each with the time of the first answer that showed it.
     outranked: BTreeMap<String, Duration>,
-    /// The callers of other histories that list this member, each with the round of its call, and whether it
-    /// serves under this cluster's id.
+    /// The callers of other histories that list this member or once did, each with the round of its call, and whether it
+    /// serves under this cluster's id. Relatives that have answered only at an address which a force has left count as callers.
     callers: Vec<(u64, Rival, bool)>,
     /// URLs from which another history claims to call.
     hinted: BTreeSet<String>,
@@ -56,6 +62,8 @@ pub(super) struct Survey {
     awaited: BTreeSet<String>,
     /// See [`Standing::contested_revision`].
     contested_revision: Option<i64>,
+    /// The members that have been removed from this history, as another member has answered.
+    missed_removals: BTreeSet<u64>,
     refusals: Refusals,
     /// Whether the membership has other URLs for this member than it advertises, so that it may be a copy.
     is_elsewhere: bool,
@@ -68,6 +76,8 @@ pub(super) struct Survey {
 /// What an answer requires of the member.
 enum Action {
     Yield(Yielded),
+    /// Take back the yield.
+    Resume,
     /// Give up the member id, and join the cluster with this id.
     Retire(u64),
     /// A member of the same history has applied the log up to this index, and has these peer URLs for the members.
@@ -82,11 +92,13 @@ impl Survey {
             round: 0,
             began: None,
             rivals: BTreeMap::new(),
+            unyielding: BTreeMap::new(),
             outranked: BTreeMap::new(),
             callers: Vec::new(),
             hinted: BTreeSet::new(),
             awaited: BTreeSet::new(),
             contested_revision: None,
+            missed_removals: BTreeSet::new(),
             refusals: Refusals::default(),
             is_elsewhere: false,
             original: None,
@@ -152,6 +164,7 @@ impl Survey {
         let known = BTreeSet::from_iter(addresses(cx, &own).map(|it| it.1));
         self.rivals
             .retain(|url, (asked, _)| is_recent(*asked) && known.contains(&**url));
+        self.unyielding.retain(|_, (asked, _)| is_recent(*asked));
         self.outranked
             .retain(|url, _| self.rivals.contains_key(url));
         if !self.rivals.values().any(|it| it.1.has_leader) {
@@ -218,18 +231,24 @@ impl Survey {
             }
         }
         let lists_this_member = caller.addresses().any(|it| own.member.is(it));
+        // A question leaves out the forks, so a forced cluster does not show that it has left this member.
+        let is_related = caller.history.cluster_id == own.history.cluster_id;
         if let Some(url) = caller.member.peer_urls.first()
-            && lists_this_member
+            && (lists_this_member || is_related && caller.has_leader)
             && !is_known
         {
-            self.callers.retain(|it| it.1.url != *url);
-            if self.callers.len() < CALLERS_MAX {
-                let is_related = caller.history.cluster_id == own.history.cluster_id;
-                let serves = is_related && caller.has_leader;
-                self.callers.push((self.round, rival(url, caller), serves));
-                self.callers
-                    .sort_by(|one, other| one.1.url.cmp(&other.1.url));
-            }
+            let serves = lists_this_member && is_related && caller.has_leader;
+            self.note_outsider(rival(url, caller), serves);
+        }
+    }
+
+    /// Reports a member of another history whose word is no evidence.
+    fn note_outsider(&mut self, outsider: Rival, serves: bool) {
+        self.callers.retain(|it| it.1.url != outsider.url);
+        if self.callers.len() < CALLERS_MAX {
+            self.callers.push((self.round, outsider, serves));
+            self.callers
+                .sort_by(|one, other| one.1.url.cmp(&other.1.url));
         }
     }
 
@@ -244,22 +263,19 @@ impl Survey {
             return None;
         }
         self.rivals.remove(&url);
+        self.unyielding.remove(&url);
         self.original.take_if(|it| it.1 == url);
         let was_awaited = self.awaited.remove(&url);
         let Answer { response, details } = answer?;
         let JoinResponse::Member(cluster, verdict) = response else {
             return None;
         };
-        let own = self.standing(cx);
-        // The peers in its own log cannot tell a member of its removal, if all of them were replaced while it was down.
-        let retires = verdict == Verdict::Removed && !own.has_leader && !own_list(cx).is_empty();
+        let mut own = self.standing(cx);
+        own.removed.extend(&self.missed_removals);
         let Some(other) = details.standing else {
-            // Release 0.2.0 names neither itself nor its history.
-            for member in own.members.iter().filter(|it| it.peer_urls.contains(&url)) {
-                self.refusals.handle_answer(member.id, &own, None);
-            }
-            let is_removed = retires && !own.has_yielded && cluster.id == own.history.cluster_id;
-            return is_removed.then_some(Action::Retire(cluster.id));
+            let is_same = self.handle_old_release(&own, (round, url), &cluster);
+            let is_removed = verdict == Verdict::Removed && !own.has_yielded && is_same;
+            return (is_removed && retires(cx, &own)).then_some(Action::Retire(cluster.id));
         };
         if !addresses(cx, &own).any(|it| it.1 == url && other.member.is(it)) {
             return None;
@@ -267,30 +283,91 @@ impl Survey {
         self.refusals
             .handle_answer(other.member.id, &own, Some(&other));
         if !own.history.differs_from(other.history) {
-            if other.member.id == cx.id {
-                self.original = Some((round, url));
-                return None;
-            }
-            if own.has_yielded || other.has_yielded || other.history.id == 0 {
-                return None;
-            }
-            return judge_rollback(cx, &own, (&url, &other)).or_else(|| match verdict {
-                Verdict::Removed => retires.then_some(Action::Retire(cluster.id)),
-                _ => Some(Action::Learn(other.applied, cluster.members)),
-            });
+            return self.handle_own_history(cx, (&own, &other), (round, url), (cluster, verdict));
         }
         // The machine of a member that a force has left may since have gone to a drill, or to any other cluster.
         if !is_left_behind(&other, &own) && listed(cx, &own).all(|it| it.1 != url) {
+            let is_drill = other.forks.iter().any(|it| it.parent == own.history.id);
+            if other.history.cluster_id == own.history.cluster_id {
+                self.note_outsider(rival(&url, &other), other.has_leader && !is_drill);
+            }
             return None;
         }
         if other.has_leader {
             self.contested_revision.get_or_insert(own.revision);
         }
-        let action = self.judge(cx, &own, (&url, &other));
+        // A member that was added and has never started has no name yet, and its machine may still run anything.
+        // Only a cluster with nothing to lose takes its word.
+        let is_named = addresses(cx, &own).any(|it| it == (&*other.member.name, &*url));
+        let is_evidence = is_named || own.last_write == Position::default();
+        let action = is_evidence
+            .then(|| self.judge(cx, &own, (&url, &other)))
+            .flatten();
         // One of the two will yield as soon as the other has a leader.
         self.awaited.extend(was_awaited.then(|| url.clone()));
         self.rivals.insert(url, (round, other));
         action
+    }
+
+    /// Takes an answer that names this member's own history.
+    fn handle_own_history(
+        &mut self,
+        cx: &Context,
+        (own, other): (&Standing, &Standing),
+        (round, url): (u64, String),
+        (cluster, verdict): (ClusterDescription, Verdict),
+    ) -> Option<Action> {
+        if other.member.id == cx.id {
+            self.original = Some((round, url));
+            return None;
+        }
+        if other.has_yielded || other.history.id == 0 {
+            return None;
+        }
+        let resumes = self.handle_removals(own, &other.removed);
+        if own.has_yielded {
+            return resumes.then_some(Action::Resume);
+        }
+        judge_rollback(cx, own, (&url, other)).or_else(|| match verdict {
+            Verdict::Removed => retires(cx, own).then_some(Action::Retire(cluster.id)),
+            _ => Some(Action::Learn(other.applied, cluster.members)),
+        })
+    }
+
+    /// Takes an answer of release 0.2.0, which names neither itself nor its history. Returns whether it is of this history.
+    fn handle_old_release(
+        &mut self,
+        own: &Standing,
+        (round, url): (u64, String),
+        cluster: &ClusterDescription,
+    ) -> bool {
+        for member in own.members.iter().filter(|it| it.peer_urls.contains(&url)) {
+            self.refusals.handle_answer(member.id, own, None);
+        }
+        let mut left = own.forks.iter().flat_map(|it| &it.left);
+        if let Some(left) =
+            left.find(|it| it.is(("", &url)) && cluster.members.contains_key(&it.id))
+            && cluster.id == own.history.cluster_id
+            && !own.members.iter().any(|it| it.is(("", &url)))
+        {
+            self.unyielding.insert(url, (round, left.name.clone()));
+        }
+        // After a force it calls all others removed, although they may have later writes. A force keeps only one member.
+        let kept = own
+            .members
+            .iter()
+            .filter(|it| cluster.members.contains_key(&it.id));
+        cluster.id == own.history.cluster_id && kept.count() > 1
+    }
+
+    /// Notes the removals that a member of this history knows of. Returns whether they void the force to which this member
+    /// has yielded.
+    fn handle_removals(&mut self, own: &Standing, removed: &[u64]) -> bool {
+        self.missed_removals
+            .extend(removed.iter().filter(|it| !own.removed.contains(it)));
+        let yielded = self.yielded.as_ref().filter(|it| !it.ignores_force);
+        yielded.is_some_and(|it| removed.contains(&it.forced_member))
+            && !removed.contains(&own.member.id)
     }
 
     fn judge(
@@ -300,7 +377,7 @@ impl Survey {
         (url, other): (&str, &Standing),
     ) -> Option<Action> {
         let since = self.outranked.remove(url).unwrap_or(cx.now);
-        let may_rejoin = || may_rejoin(own, checksum_of(cx, own.revision), other);
+        let may_rejoin = || may_rejoin(own, &checksums_of(cx, own.revision), other);
         if own.has_yielded {
             let is_listed = other.addresses().any(|it| own.member.is(it));
             let is_open = is_listed && other.has_leader && !own_list(cx).is_empty();
@@ -310,9 +387,18 @@ impl Survey {
         // A member that is catching up knows neither the members nor the list of its own cluster.
         let is_member = own.members.iter().any(|it| it.id == cx.id);
         let precedence = must_yield(own, other).filter(|_| is_member)?;
-        // Forces and claims can form a cycle among three histories. So the other side first gets the time to yield to a force.
-        if precedence == Precedence::Majority && cx.now < since + cx.config.election_timeout * 3 / 2
-        {
+        let wait = match precedence {
+            Precedence::Force if cx.is_leader() => Duration::ZERO,
+            // Any other member may have missed the removal of the forced one. The others can tell it.
+            Precedence::Force => cx.config.election_timeout / 2,
+            // Forces and claims can form a cycle among three histories. So the other side first gets the time to yield to a force.
+            Precedence::Majority => cx.config.election_timeout * 3 / 2,
+        };
+        if cx.now < since + wait {
+            if since == cx.now && precedence == Precedence::Force {
+                let urls = own.members.iter().flat_map(|it| &it.peer_urls);
+                self.hinted.extend(urls.cloned());
+            }
             self.outranked.insert(url.to_owned(), since);
             return None;
         }
@@ -320,8 +406,10 @@ impl Survey {
             member_id: cx.id,
             to: rival(url, other),
             by_force: precedence == Precedence::Force,
+            forced_member: forced_member(own, other).unwrap_or(0),
             // Only the data of a restore or a conversion have the term 0.
             may_have_writes: own.last_write.term > 0 && !may_rejoin(),
+            ignores_force: false,
         }))
     }
 
@@ -335,11 +423,15 @@ impl Survey {
             let found = self.callers.iter().filter(move |it| it.2 == serves);
             found.map(|it| it.1.clone())
         };
+        let unyielding = self.unyielding.iter();
         let members = cx.published.members.iter();
         let refused = members.filter(|it| self.refusals.contains(it.id));
         let findings = Findings {
             yielded: self.yielded.clone(),
             serving: rivals(true).chain(callers(true)).collect(),
+            unyielding: unyielding
+                .map(|(url, it)| (it.1.clone(), url.clone()))
+                .collect(),
             stopped: rivals(false).collect(),
             callers: callers(false).collect(),
             refused_leaders: refused.map(|it| it.name.clone()).collect(),
@@ -364,7 +456,9 @@ fn judge_rollback(cx: &Context, own: &Standing, (url, other): (&str, &Standing))
             member_id: cx.id,
             to: rival(url, other),
             by_force: false,
+            forced_member: 0,
             may_have_writes: true,
+            ignores_force: false,
         })
     };
     if cx.is_leader() && newest < other.membership_index {
@@ -391,6 +485,12 @@ fn judge_rollback(cx: &Context, own: &Standing, (url, other): (&str, &Standing))
         && other.members.iter().all(|it| it.id != cx.id)
         && !other.removed.contains(&cx.id);
     (is_unknown && other.has_leader && !own.has_leader).then(yields)
+}
+
+/// Whether this member gives up its id when an answer says that it was removed. The peers in its own log cannot tell it, if all
+/// of them were replaced while it was down.
+fn retires(cx: &Context, own: &Standing) -> bool {
+    !own.has_leader && !own_list(cx).is_empty()
 }
 
 /// The index of the newest membership in the log.

@@ -199,6 +199,12 @@ impl StateMachineData {
         });
     }
 
+    /// A hash of the users, roles and quotas.
+    pub(crate) fn settings_hash(&self) -> u32 {
+        let hashes = self.hasher.borrow_mut().settings(&self.state);
+        crc32c::crc32c(hashes.as_flattened())
+    }
+
     fn compared_hash(&self) -> u32 {
         self.hasher.borrow_mut().hash(&self.state)
     }

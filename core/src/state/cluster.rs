@@ -35,7 +35,7 @@ use crate::api::history::{Fork, Forks};
 pub const VERSION: u32 = 7;
 
 /// The first cluster version with the survey's entries, and with [`ClusterState::unchecked`].
-const SURVEY_SINCE: u32 = 7;
+pub(crate) const SURVEY_SINCE: u32 = 7;
 
 /// The number of forks that are remembered. A forgotten `--force-new-cluster` adds one at every start.
 const FORKS_MAX: usize = 16;

@@ -100,11 +100,12 @@ impl StateHasher {
         // A new field of the state does not compile until it is hashed, or left out on purpose.
         let State {
             activity: _,
-            auth,
             cluster,
-            quotas,
             members,
             digest,
+            // These are the settings.
+            auth: _,
+            quotas: _,
             // The digest has the changes of these.
             kv: _,
             removed: _,
@@ -119,14 +120,20 @@ impl StateHasher {
         if cluster.version < 3 {
             return hash.value();
         }
-        let encode_auth = |it: &AuthStore| it.encode().unwrap_or_default().encode_to_vec();
-        hash.update(&self.auth.of(auth, encode_auth).to_le_bytes());
-        hash.update(&self.quotas.of(quotas, Quotas::encode_to_vec).to_le_bytes());
+        hash.update(self.settings(state).as_flattened());
         hash.update(&cluster.encode_length_delimited_to_vec());
         for attributes in members.values() {
             hash.update(&attributes.encode_length_delimited_to_vec());
         }
         hash.value()
+    }
+
+    /// The hash of the users and roles, and that of the quotas.
+    pub(crate) fn settings(&mut self, state: &State) -> [[u8; 4]; 2] {
+        let encode_auth = |it: &AuthStore| it.encode().unwrap_or_default().encode_to_vec();
+        let auth = self.auth.of(&state.auth, encode_auth);
+        let quotas = self.quotas.of(&state.quotas, Quotas::encode_to_vec);
+        [auth, quotas].map(u32::to_le_bytes)
     }
 }
 

@@ -32,13 +32,20 @@ pub enum Decision {
 /// A member that has read its log, and has yet to start.
 pub struct Forcer {
     own: Standing,
+    /// Its answers leave this out, so that other members with the flag still defer to it.
+    has_yielded: bool,
     began: Duration,
 }
 
 impl Forcer {
-    /// `own` comes from [`raft::standing_of`](crate::raft::standing_of), and has the member's own list.
-    pub fn new(own: Standing, now: Duration) -> Self {
-        Self { own, began: now }
+    /// `own` comes from [`raft::standing_of`](crate::raft::standing_of), and has the member's own list, and whether it has yielded.
+    pub fn new(mut own: Standing, now: Duration) -> Self {
+        let has_yielded = std::mem::take(&mut own.has_yielded);
+        Self {
+            own,
+            has_yielded,
+            began: now,
+        }
     }
 
     /// The question of each round, and the peer URLs to send it to.
@@ -83,7 +90,7 @@ impl Forcer {
         if !silent.remove(&*self.own.member.name) {
             return Some(Decision::MayHaveQuorum);
         }
-        let mut writes = Vec::new();
+        let (mut writes, mut is_abandoned) = (Vec::new(), self.has_yielded);
         for (url, answer) in answers {
             let standing = answer.details.standing.as_ref();
             if let Some(decision) = self.objection(&answer.response, standing) {
@@ -98,10 +105,14 @@ impl Forcer {
                 survivors.remove(name);
             }
             let of_this_history = standing.filter(|it| it.history == self.own.history);
+            is_abandoned |= of_this_history.is_some_and(|it| it.has_yielded);
             writes.extend(of_this_history.map(|it| it.last_write));
         }
         let waited = now - self.began;
-        let is_lost = 2 * survivors.len() <= listed.len() && !self.may_have_quorum(&survivors);
+        // A silent member may be the one to which this history has yielded.
+        let is_lost = 2 * survivors.len() <= listed.len()
+            && !self.may_have_quorum(&survivors)
+            && (!is_abandoned || silent.is_empty());
         match listed.len() == 1 || is_lost {
             true => (silent.is_empty() || waited >= PATIENCE).then_some(Decision::Force(writes)),
             false => (waited >= TIMEOUT).then_some(Decision::MayHaveQuorum),

@@ -61,14 +61,26 @@ pub(super) fn forced(parent: &Standing, letter: char, listed: &str) -> Standing 
 /// Whether `own` may rejoin a winner that has its newest revision.
 fn rejoins(own: &Standing, winner: &Standing) -> bool {
     let winner = Standing {
-        callers_checksum: Some(7),
+        callers_checksums: vec![7, 6],
         ..winner.clone()
     };
-    may_rejoin(own, Some(7), &winner)
+    may_rejoin(own, &[7], &winner)
 }
 
 fn outcome(one: &Standing, other: &Standing) -> [Option<Precedence>; 2] {
     [must_yield(one, other), must_yield(other, one)]
+}
+
+/// Otherwise a member would yield and resume in turns.
+#[test]
+fn only_a_yield_that_a_removal_would_prevent_names_the_forced_member() {
+    let mut old = standing(1, "bac", "abc");
+    let mut new = forced(&old, 'a', "abc");
+    assert_eq!(forced_member(&old, &new), Some('a'.into()));
+    new.forks[0].overrides = 1;
+    assert_eq!(forced_member(&old, &new), None);
+    (new.forks[0].overrides, old.removed) = (0, vec!['a'.into()]);
+    assert_eq!(forced_member(&old, &new), None);
 }
 
 #[test]
@@ -109,13 +121,17 @@ fn a_retired_machine_that_is_forced_does_not_stop_a_forced_cluster() {
 fn a_member_rejoins_only_if_the_winner_has_its_data_or_was_told_of_them() {
     let mut old = standing(1, "bac", "abc");
     let mut new = forced(&old, 'a', "abc");
-    for (own, theirs) in [(Some(7), Some(8)), (Some(7), None), (None, None)] {
-        new.callers_checksum = theirs;
-        assert!(!may_rejoin(&old, own, &new));
+    for (own, theirs) in [
+        (vec![7, 6], vec![7, 5]),
+        (vec![7], vec![]),
+        (vec![], vec![]),
+    ] {
+        new.callers_checksums = theirs;
+        assert!(!may_rejoin(&old, &own, &new));
     }
     old.last_write.index = 12;
     new.forks[0].earlier = vec![old.last_write];
-    assert!(may_rejoin(&old, Some(7), &new));
+    assert!(may_rejoin(&old, &[7], &new));
 }
 
 #[test]
@@ -185,6 +201,15 @@ fn a_cluster_does_not_yield_to_one_that_was_bootstrapped_on_its_new_machines() {
         ..standing(2, "bc", "bc")
     };
     assert_eq!(outcome(&standing(1, "a", "abc"), &empty), [None, None]);
+    let unwritten = Standing {
+        revision: 1,
+        last_write: Position::default(),
+        ..standing(2, "bca", "")
+    };
+    assert_eq!(
+        outcome(&standing(1, "a", "abc"), &unwritten),
+        [None, Some(Precedence::Majority)]
+    );
 }
 
 #[test]
@@ -283,6 +308,21 @@ fn neither_silence_nor_a_stranger_is_a_reason_to_force() {
         about_to_force("abc", "a", 9).end_round(Duration::ZERO, &[]),
         force
     );
+}
+
+#[test]
+fn a_member_that_has_yielded_is_not_forced_while_the_winner_may_be_silent() {
+    for (has_yielded, is_forced) in [(false, true), (true, false)] {
+        let own = Standing {
+            has_yielded,
+            has_leader: false,
+            ..standing(1, "abcd", "abcd")
+        };
+        let answers = empty(&[("b", "B"), ("c", "C")], "abcd");
+        let decision =
+            Forcer::new(own, Duration::ZERO).end_round(Duration::from_secs(10), &answers);
+        assert_eq!(matches!(decision, Some(Decision::Force(_))), is_forced);
+    }
 }
 
 #[test]

@@ -144,11 +144,13 @@ fn serve(mut config: Config, warnings: &[String]) -> Result<()> {
     let retired = env::var(RETIRED).ok().and_then(|it| parse_retired(&it));
     let server = match Server::start(&mut config, retired, etcd_data::convert) {
         Err(StartError::Rejoins(it)) => return rejoin(it),
+        Err(StartError::Resumes) => return resume(),
         started => started.map_err(without_sources)?,
     };
     report_ready(&config);
     match server.run() {
         Stopped::Rejoins(it) => rejoin(it),
+        Stopped::Resumes => resume(),
         Stopped::Signal(signal) => {
             if let Err(error) = signals::end_by(signal) {
                 print_error(&format!("cannot re-raise signal {signal}: {error}"));
@@ -182,6 +184,16 @@ fn rejoin(
     Err(error).context(
         "cannot restart this binary; move the data directory aside and start the member again",
     )
+}
+
+/// Like [`rejoin`], for a member that keeps its id and its data.
+fn resume() -> Result<()> {
+    tracing::warn!(
+        "restarting to serve again, because this cluster had removed the member to whose force this one has yielded"
+    );
+    allow_huge_pages();
+    let Err(error) = restart::with_variable(RETIRED, "");
+    Err(error).context("cannot restart this binary; start the member again")
 }
 
 fn parse_retired(text: &str) -> Option<Owner> {

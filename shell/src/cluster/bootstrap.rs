@@ -32,6 +32,8 @@ pub(crate) struct Bootstrap {
     pub(crate) peer_urls: Vec<String>,
     /// Why an earlier process has yielded on these data.
     pub(crate) yielded: Option<Yielded>,
+    /// Whether this process has data and `--force-new-cluster`, even if it ignores that flag.
+    pub(crate) has_force_flag: bool,
 }
 
 /// Why the member's identity cannot be determined. Each error is displayed as one line that says what to change.
@@ -173,6 +175,7 @@ impl Bootstrap {
             recovered_members: Vec::new(),
             peer_urls: Vec::new(),
             yielded: None,
+            has_force_flag: false,
         }
     }
 

@@ -95,7 +95,7 @@ pub(crate) async fn confirm_forcing(
                  have lost their data, start them on empty disks first, or list only this member"
             ),
             Some(forcer::Decision::DeferTo(name)) => tracing::warn!(
-                "ignoring --force-new-cluster, because it takes effect on {name:?}; remove the flag once the cluster serves"
+                "ignoring --force-new-cluster, because {name:?} is in a forced cluster already, or has the flag and a longer log; remove the flag. If no cluster serves afterwards, force one member with only itself in its list"
             ),
             None => {
                 sleep(PAUSE_MAX / 4).await;

@@ -82,12 +82,12 @@ impl Conflicts {
         let stopped = findings.stopped.iter().map(|it| Problem {
             is_critical: false,
             what: format!("{} has found the data of another cluster: {}, which does not serve.", self.name, rival(it)),
-            remedy: "It may have writes that this cluster lacks. Stop it, save them with `metastore snapshot export`, move its data directory aside, and let it join again.".into(),
+            remedy: "Its own status says whether it may have writes that this cluster lacks. Stop it, save those with `metastore snapshot export`, move its data directory aside, and let it join again.".into(),
         });
         let callers = findings.callers.iter().map(|it| Problem {
             is_critical: false,
-            what: format!("Another cluster counts {} among its members: {}.", self.name, rival(it)),
-            remedy: "Check that clients do not use both. If this member was restored alone, replace either it or the others. Otherwise take it off that cluster's list.".into(),
+            what: format!("Another cluster counts {} among its present or former members: {}.", self.name, rival(it)),
+            remedy: "Check that clients do not use both. If it was forced out of this cluster and is no drill, this one is out of date: stop it. If this member was restored alone, replace either it or the others. Otherwise take it off that cluster's list.".into(),
         });
         let refused = findings.refused_leaders.iter().map(|it| Problem {
             is_critical: true,
@@ -99,7 +99,12 @@ impl Conflicts {
             what: format!("{} runs on a copy of the data directory of the member at {}, which is running too. They do not serve the same data.", self.name, it.escape_debug()),
             remedy: "Never give a client both endpoints. Stop this copy, or for a drill restart it once with `--force-new-cluster` and only itself in its list.".into(),
         });
-        let critical = serving.chain(refused).chain(original);
+        let unyielding = findings.unyielding.iter().map(|(name, url)| Problem {
+            is_critical: true,
+            what: format!("{} was forced, but {} at {} still runs the old cluster. Its release does not yield, so that cluster acknowledges writes whenever it has a quorum.", self.name, name.escape_debug(), url.escape_debug()),
+            remedy: "Stop that member, or upgrade it so that it yields. Save any writes with `metastore snapshot export`, move its data directory aside, and let it join again.".into(),
+        });
+        let critical = serving.chain(unyielding).chain(refused).chain(original);
         critical.chain(stopped).chain(callers).collect()
     }
 
@@ -126,6 +131,10 @@ impl Conflicts {
                 "",
             ),
         };
+        let unflagged = match yielded.ignores_force {
+            true => "restart this member without the flag that has forced it before, ",
+            false => "",
+        };
         let by_itself = match self.is_managed && yielded.by_force && !yielded.may_have_writes {
             true => "It rejoins by itself once the other cluster lists it. Otherwise, to",
             false => "To",
@@ -138,7 +147,7 @@ impl Conflicts {
                 rival(&yielded.to)
             ),
             remedy: format!(
-                "{by_itself} join the other cluster, stop this member, save what you need with `metastore snapshot export`, {join}. Include any `--wal-dir` in the export and the move. To go on with this member's data instead, stop the other cluster, and restart this member once with `--force-new-cluster`{alone}."
+                "{by_itself} join the other cluster, stop this member, save what you need with `metastore snapshot export`, {join}. Include any `--wal-dir` in the export and the move. To go on with this member's data instead, stop the other cluster, {unflagged}and restart this member once with `--force-new-cluster`{alone}."
             ),
         }
     }

@@ -105,6 +105,8 @@ pub(crate) enum DriverExit {
     Removed,
     /// The member gives up its id, to join the cluster with this id.
     Retired(u64),
+    /// See [`Output::Resumes`]. The record of its yield is gone.
+    Resumes,
     /// The member has applied an entry that its leader lacks or has replaced.
     Diverged {
         /// The leader.
@@ -290,6 +292,12 @@ impl Driver {
                 } => self.outbound_queue.ask((round, urls, question)),
                 Output::Findings(findings) => self.conflicts.set_findings(findings),
                 Output::Yielded(yielded) => self.store_yielded(&yielded),
+                Output::Resumes => match yielded::remove(&RealFiles, &self.data_dir) {
+                    Ok(()) => self.exit = Some(DriverExit::Resumes),
+                    Err(error) => {
+                        tracing::error!(%error, "this member need not have yielded, but cannot record that")
+                    }
+                },
                 Output::Diverged { leader, index } => {
                     self.exit = Some(DriverExit::Diverged { leader, index });
                 }

@@ -79,6 +79,12 @@ pub(super) fn open(
     let options = (options::wal_options(config, memory), store);
     let is_replaceable = config.is_managed() && config.initial_cluster.len() > 1;
     let mut opened = match recovery::open(data, &identity, options, Loading::Parallel) {
+        Err(error) if data.yielded()?.is_some_and(|it| it.may_have_writes) => {
+            return Err(StartError::Data(format!(
+                "{error}. This member has yielded to another cluster, and may have acknowledged writes that the other lacks. \
+                 So it does not replace itself: save those writes from another member that has yielded, and keep these files"
+            )));
+        }
         Err(error) if is_replaceable && has_data && error.is_confirmed_damage() => {
             tracing::error!(%error, "the data of this member are damaged, so it replaces itself; check its disk");
             return Err(StartError::Rejoins(Owner {
@@ -94,7 +100,8 @@ pub(super) fn open(
     if fresh {
         return Ok((bootstrap, opened));
     }
-    if config.force_new_cluster && has_data {
+    bootstrap.has_force_flag = config.force_new_cluster && has_data;
+    if bootstrap.has_force_flag {
         config.force_new_cluster = force(config, (data, &mut opened), &bootstrap, dialer)?;
     }
     if opened.has_empty_log() {
@@ -110,13 +117,21 @@ pub(super) fn open(
     Ok((bootstrap, opened))
 }
 
-/// Forces a new cluster, unless the other listed members object. Returns whether it did.
+/// Forces a new cluster, unless the flag is left over or the other listed members object. Returns whether it did.
 fn force(
     config: &Config,
     (data, opened): (&DataDir, &mut OpenedData<RealFiles>),
     bootstrap: &Bootstrap,
     dialer: &Dialer,
 ) -> Result<bool, StartError> {
+    let yielded = data.yielded()?;
+    if yielded.as_ref().is_some_and(|it| it.ignores_force) {
+        tracing::error!(
+            "ignoring --force-new-cluster, because this member already had that flag when it yielded. To force it again, \
+             first start it once without the flag"
+        );
+        return Ok(false);
+    }
     let mut own = opened.standing()?;
     own.member = Address {
         id: bootstrap.identity.member_id,
@@ -124,6 +139,7 @@ fn force(
         peer_urls: bootstrap.peer_urls.clone(),
     };
     (own.history.cluster_id, own.list) = (bootstrap.identity.cluster_id, config.member_list());
+    own.has_yielded = yielded.is_some();
     let given_up = match config.is_managed() {
         true => block_on(managed::confirm_forcing(config, own.clone(), dialer))??,
         false => Some(Vec::new()),
@@ -133,7 +149,7 @@ fn force(
     };
     let advertised = config.initial_advertise_peer_urls.iter();
     own.member.peer_urls = advertised.map(Url::to_string).collect();
-    let overrides = data.yielded()?.map_or(0, |it| it.to.history.id);
+    let overrides = yielded.map_or(0, |it| it.to.history.id);
     data.forget_yielded()?;
     opened.force_new_cluster(&Force {
         own,

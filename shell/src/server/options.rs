@@ -61,6 +61,7 @@ pub(super) fn member_settings(config: &Config, bootstrap: &Bootstrap) -> MemberC
             cluster_id: bootstrap.identity.cluster_id,
             peer_urls: bootstrap.peer_urls.clone(),
             yielded: bootstrap.yielded.clone(),
+            has_force_flag: bootstrap.has_force_flag,
         },
         heartbeat: config.heartbeat_interval,
         election_timeout: config.election_timeout,

@@ -158,6 +158,7 @@ impl MemberThread {
                 );
                 let _ = stopped.send(Stopped::Diverged(reason));
             }
+            Some(DriverExit::Resumes) => drop(stopped.send(Stopped::Resumes)),
             Some(DriverExit::Retired(cluster_id)) => {
                 let member_id = id;
                 let _ = stopped.send(Stopped::Rejoins(Owner {

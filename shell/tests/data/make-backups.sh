@@ -9,7 +9,7 @@ export ETCDCTL_ENDPOINTS=http://127.0.0.1:23790
 "$program" --name one --data-dir data --listen-peer-urls http://127.0.0.1:23800 --log-level error \
     --listen-client-urls $ETCDCTL_ENDPOINTS --advertise-client-urls $ETCDCTL_ENDPOINTS \
     --backup-url b --backup-changes-interval 100ms &
-trap 'kill $! 2>/dev/null || true; rm -r "$PWD"' EXIT
+trap 'kill $! 2>/dev/null || true; rm -r "$folder"' EXIT
 
 until "$program" snapshot list b; do sleep 1; done
 for revision in 2 3; do

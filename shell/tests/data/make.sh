@@ -10,7 +10,7 @@ start() {
     "$program" --name one --data-dir data --listen-peer-urls http://127.0.0.1:23800 --log-level error --bcrypt-cost 4 \
         --listen-client-urls $ETCDCTL_ENDPOINTS --advertise-client-urls $ETCDCTL_ENDPOINTS "$@" &
 }
-trap 'kill $! 2>/dev/null || true; rm -r "$PWD"' EXIT
+trap 'kill $! 2>/dev/null || true; rm -r "$folder"' EXIT
 
 start --snapshot-count 2
 if [ "$version" -ge 1 ]; then

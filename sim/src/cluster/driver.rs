@@ -241,7 +241,7 @@ fn perform(cluster: &Rc<Cluster>, process: &Rc<Process>, member: &mut Member) ->
                 urls,
                 question,
             } => cluster.ask(process, round, urls, &question),
-            Output::Findings(_) | Output::Yielded(_) => {
+            Output::Findings(_) | Output::Yielded(_) | Output::Resumes => {
                 let details = format!("m{} has found another history", process.id);
                 cluster.fail(Failure::new("one-history", details));
             }

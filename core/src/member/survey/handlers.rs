@@ -2,9 +2,11 @@
 
 use std::time::Duration;
 
-use super::standing::{checksum_of, own_list};
+use super::standing::{checksums_of, own_list};
 use super::{Action, refusals};
 use crate::api::command::Request;
+use crate::api::history::Position;
+use crate::api::join::MemberList;
 use crate::api::standing::{Answer, Details, Question, Yielded};
 use crate::member::pending_proposals::Proposer;
 use crate::member::{Member, Output};
@@ -12,14 +14,16 @@ use crate::raft::RESTORED_INDEX;
 use crate::raft::metrics::RaftStatus;
 use crate::raft::network::Reply;
 use crate::raft::types::Vote;
+use crate::state::cluster::SURVEY_SINCE;
 
 impl Member {
     /// Answers another process. Afterwards, pass the question as [`Input::Question`](crate::member::Input::Question).
     pub fn answer(&self, question: &Question) -> Answer {
         let mut own = self.survey.standing(&self.cx);
         let caller = question.details.standing.as_ref();
-        let rival = caller.filter(|it| it.history.differs_from(own.history));
-        own.callers_checksum = rival.and_then(|it| checksum_of(&self.cx, it.revision));
+        if let Some(rival) = caller.filter(|it| it.history.differs_from(own.history)) {
+            own.callers_checksums = checksums_of(&self.cx, rival.revision);
+        }
         Answer {
             response: self.reconciler.response(&self.cx, &question.request),
             details: Details {
@@ -33,6 +37,8 @@ impl Member {
         let own = self.survey.standing(&self.cx);
         if let Some(caller) = &details.standing {
             self.survey.handle_call(&self.cx, &own, caller);
+            let serves = caller.has_leader && caller.addresses().any(|it| own.member.is(it));
+            self.stop_if_outgrown(caller.member.id, serves);
         }
         let is_for_others = |it| own.history.differs_from(it);
         if !self.is_stopped
@@ -40,6 +46,18 @@ impl Member {
             && let Some(change) = self.reconciler.handle_request(&self.cx, request)
         {
             self.membership_changes.reconcile(&self.cx, change);
+        }
+    }
+
+    /// Stops the first member of a cluster that has grown, if it has lost its data and has bootstrapped again. It then knows
+    /// no address to ask. An old volume makes the same claim against a reinstalled cluster, so a member that has had a
+    /// write believes only a sender whose cluster `serves` and lists it.
+    pub(in crate::member) fn stop_if_outgrown(&mut self, sender: u64, serves: bool) {
+        if let Some(last) = self.peer_directories.claim_of(&self.cx, sender)
+            && !self.is_stopped
+            && (serves || self.survey.standing(&self.cx).last_write == Position::default())
+        {
+            self.stop(last);
         }
     }
 
@@ -53,6 +71,7 @@ impl Member {
             .handle_answer(&self.cx, call, answer.map(|it| *it))
         {
             Some(Action::Yield(yielded)) => self.withdraw(yielded),
+            Some(Action::Resume) => return self.stop(Output::Resumes),
             Some(Action::Retire(cluster_id)) => return self.stop(Output::Retired { cluster_id }),
             Some(Action::Propose(history)) if !self.is_stopped => {
                 let request = Request::NewHistory(history);
@@ -107,11 +126,17 @@ impl Member {
     }
 
     pub(in crate::member) fn stop_if_removed(&mut self, is_raft_leader: bool) {
-        let has_found_fork = || self.survey.has_found_fork(&self.cx);
+        // A member that would give up its files leaves the word of release 0.2.0 to the survey, which can tell a force.
+        let may_be_forked = || {
+            let may_hear_old_release =
+                (1..SURVEY_SINCE).contains(&self.cx.published.cluster.version);
+            may_hear_old_release && !own_list(&self.cx).is_empty()
+                || self.survey.has_found_fork(&self.cx)
+        };
         if !self.is_stopped
             && self
                 .member_discovery
-                .is_removed(&self.cx, is_raft_leader, has_found_fork)
+                .is_removed(&self.cx, is_raft_leader, may_be_forked)
             && !self.retire_if_managed()
         {
             self.stop(Output::Removed);
@@ -140,7 +165,9 @@ impl Member {
     }
 
     /// Leaves raft, and shows clients that this member no longer serves.
-    fn withdraw(&mut self, yielded: Yielded) {
+    fn withdraw(&mut self, mut yielded: Yielded) {
+        let is_alone = MemberList(own_list(&self.cx)).names().len() <= 1;
+        yielded.ignores_force = self.cx.config.survey.has_force_flag && is_alone;
         self.survey.yielded = Some(yielded.clone());
         self.stop(Output::Yielded(yielded.into()));
         let status = {

@@ -8,19 +8,28 @@ use crate::raft::lineage;
 /// One revision may delete millions of keys.
 const CHECKSUM_RECORDS_MAX: usize = 16;
 
+/// Two histories can end with the same writes, such as the heartbeats of one client.
+const CHECKSUM_REVISIONS_MAX: usize = 256;
+
 /// The member's own [`MemberList`](crate::api::join::MemberList). It is empty without `--initial-cluster-state auto`.
 pub(super) fn own_list(cx: &Context) -> &str {
     let attributes = cx.config.attributes.as_ref();
     attributes.map_or("", |it| &it.member_list)
 }
 
-/// A checksum of the first records that a revision has written. It is `None` if they are compacted or yet to come.
-pub(super) fn checksum_of(cx: &Context, revision: i64) -> Option<u32> {
-    let view = cx.state_machine.borrow().state.kv().view();
-    let records = view.records(view.readable(revision.max(1)).ok()?);
-    let first = records.iter().take(CHECKSUM_RECORDS_MAX);
-    // The first revision is that of the empty store.
-    (revision == 1 || !records.is_empty()).then(|| first.fold(0, |crc, it| it.append_to_crc(crc)))
+/// The [checksums](Standing::callers_checksums) from `newest` downwards. There are none if it is compacted or yet to come.
+pub(super) fn checksums_of(cx: &Context, newest: i64) -> Vec<u32> {
+    let data = cx.state_machine.borrow();
+    let (view, settings) = (data.state.kv().view(), data.settings_hash());
+    let checksum = |revision| {
+        let records = view.records(view.readable(revision).ok()?);
+        let first = records.iter().take(CHECKSUM_RECORDS_MAX);
+        // The first revision is that of the empty store.
+        (revision == 1 || !records.is_empty())
+            .then(|| first.fold(settings, |crc, it| it.append_to_crc(crc)))
+    };
+    let revisions = (1..=newest).rev().take(CHECKSUM_REVISIONS_MAX);
+    revisions.map_while(checksum).collect()
 }
 
 pub(super) fn standing(cx: &Context, has_yielded: bool) -> Standing {
@@ -64,7 +73,7 @@ pub(super) fn standing(cx: &Context, has_yielded: bool) -> Standing {
         has_yielded,
         forces_from: None,
         contested_revision: None,
-        callers_checksum: None,
+        callers_checksums: Vec::new(),
         last_write: tail.last_write,
         revision: data.state.kv().revision(),
         applied: published.applied,

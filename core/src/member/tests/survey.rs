@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::api::command::MemberAttributes;
-use crate::api::join::{Intent, JoinRequest, JoinResponse, Obstacle, Verdict};
+use crate::api::join::{ClusterDescription, Intent, JoinRequest, JoinResponse, Obstacle, Verdict};
 use crate::api::standing::{Answer, Details, Question};
 use crate::state::cluster::VERSION;
 
@@ -97,5 +97,77 @@ fn a_member_that_a_force_has_left_is_told_of_its_removal_only_if_it_never_starte
             panic!("a member answers")
         };
         assert_eq!(verdict, expected);
+    }
+}
+
+#[test]
+fn a_forced_member_reports_one_that_it_has_left_on_release_0_2_0() {
+    for (known_id, is_reported) in [(2, true), (7, false)] {
+        let (mut cluster, mut answer) = outranked_by("m2");
+        let left = answer.details.standing.take().expect("a standing").member;
+        let JoinResponse::Member(described, _) = &mut answer.response else {
+            panic!("a member answers")
+        };
+        described.members = [(known_id, left.peer_urls.clone())].into();
+        let (url, answer) = (left.peer_urls[0].clone(), Some(answer.into()));
+        let member = cluster.members.get_mut(&1).expect("it runs");
+        member.handle(
+            cluster.now,
+            Input::Answer {
+                round: 1,
+                url,
+                answer,
+            },
+        );
+        let reports = |it| matches!(it, Output::Findings(it) if !it.unyielding.is_empty());
+        assert_eq!(
+            std::iter::from_fn(|| member.poll_output()).any(reports),
+            is_reported
+        );
+    }
+}
+
+#[test]
+fn a_removal_by_release_0_2_0_is_believed_only_if_it_cannot_be_a_force() {
+    for (kept, retires) in [(&[2, 7, 8][..], false), (&[2, 3], true)] {
+        let mut cluster = Cluster::new(3);
+        cluster.pass(Duration::from_secs(5));
+        cluster.members.clear();
+        let mut config = settings(1, 3, 9);
+        config.attributes = Some(MemberAttributes {
+            member_id: 1,
+            name: "m1".into(),
+            version: VERSION,
+            member_list: "m1=a,m2=b,m3=c".into(),
+            ..MemberAttributes::default()
+        });
+        let (id, url) = (
+            config.survey.cluster_id,
+            config.initial_members[&2][0].clone(),
+        );
+        cluster.start_with(config);
+        let members = kept.iter().map(|it| (*it, Vec::new())).collect();
+        let described = ClusterDescription {
+            id,
+            members,
+            is_initial: false,
+        };
+        let response = JoinResponse::Member(described, Verdict::Removed);
+        let details = Details::default();
+        let answer = Some(Answer { response, details }.into());
+        let member = cluster.members.get_mut(&1).expect("it runs");
+        member.handle(
+            cluster.now,
+            Input::Answer {
+                round: 1,
+                url,
+                answer,
+            },
+        );
+        let mut outputs = std::iter::from_fn(|| member.poll_output());
+        assert_eq!(
+            outputs.any(|it| matches!(it, Output::Retired { .. })),
+            retires
+        );
     }
 }

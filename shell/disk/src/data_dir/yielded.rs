@@ -19,6 +19,16 @@ pub fn write(files: &impl Files, root: &Path, yielded: &Yielded) -> Result<(), D
     write_atomically(files, &path, &text).map_err(|error| failed("write", &path, error))
 }
 
+/// Durably deletes the file in the data directory at `root`, if there is one.
+pub fn remove(files: &impl Files, root: &Path) -> Result<(), DataDirError> {
+    let path = root.join(FILE_NAME);
+    if !exists(files, &path)? {
+        return Ok(());
+    }
+    let removed = files.remove(&path).and_then(|()| files.sync_dir(root));
+    removed.map_err(|error| failed("remove", &path, error))
+}
+
 impl<F: Files> DataDir<F> {
     /// Why the owner of this directory has yielded, if it has.
     pub fn yielded(&self) -> Result<Option<Yielded>, DataDirError> {
@@ -37,13 +47,6 @@ impl<F: Files> DataDir<F> {
 
     /// Durably deletes the file, before a force or after the owner's files were moved aside.
     pub fn forget_yielded(&self) -> Result<(), DataDirError> {
-        let (files, path) = (&*self.files, self.root.join(FILE_NAME));
-        if !exists(files, &path)? {
-            return Ok(());
-        }
-        let removed = files
-            .remove(&path)
-            .and_then(|()| files.sync_dir(&self.root));
-        removed.map_err(|error| failed("remove", &path, error))
+        remove(&*self.files, &self.root)
     }
 }

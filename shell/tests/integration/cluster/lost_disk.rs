@@ -74,6 +74,37 @@ async fn the_wiped_first_member_of_a_cluster_that_has_grown_is_refused() {
     assert_refused(&mut first).await;
 }
 
+#[tokio::test]
+async fn a_reinstalled_member_with_writes_gives_way_only_to_former_peers_that_serve() {
+    let mut members = ["a", "b", "c"].map(|it| ServerProcess::metastore(&[]).named(it));
+    members[0].start();
+    for count in 2..=3 {
+        let (url, first) = (members[count - 1].peer_url(), &members[0]);
+        let add = async || first.connect().await.add_member(&url, false).await;
+        eventually("a member is added", async || {
+            add().await.map_err(|it| it.to_string())
+        })
+        .await;
+        let list = members[..count]
+            .iter()
+            .map(|it| format!("{}={}", it.name(), it.peer_url()));
+        let list = Vec::from_iter(list).join(",");
+        members[count - 1].set_cluster(&list, "existing");
+        members[count - 1].start();
+    }
+    members.iter_mut().for_each(|it| _ = it.stop());
+    let [a, b, c] = &mut members;
+    a.wipe();
+    a.start();
+    put(a, "k", "v").await.unwrap();
+    b.spawn();
+    super::managed::logs(a, "among its present or former members").await;
+    tokio::time::sleep(Duration::from_secs(2)).await;
+    put(a, "k", "v").await.unwrap();
+    c.spawn();
+    assert_refused(a).await;
+}
+
 /// The third member has never run, so it cannot know that the second has.
 #[tokio::test]
 async fn a_write_that_a_wiped_member_has_taken_back_is_not_dropped_silently() {

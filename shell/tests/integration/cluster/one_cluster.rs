@@ -1,10 +1,12 @@
 //! Operators' mistakes that would leave two clusters, or give up acknowledged writes.
 
+mod late_forces;
+
 use std::fs;
 use std::time::Duration;
 
 use metastore_checkers::careless::key;
-use metastore_proto::etcdserverpb::MemberAddRequest;
+use metastore_proto::etcdserverpb::{AuthRoleAddRequest, MemberAddRequest};
 use metastore_test_support::certificates::Authority;
 use metastore_test_support::cluster::{Cluster, get, put, status_text};
 use metastore_test_support::eventually::eventually;
@@ -108,6 +110,28 @@ async fn the_history_that_a_force_has_left_yields_in_the_state_new() {
 }
 
 #[tokio::test]
+async fn a_member_that_has_yielded_with_writes_does_not_replace_itself_after_damage() {
+    let mut cluster = after_force("auto").await;
+    let [forced, a, b] = &mut cluster.members[..] else {
+        unreachable!("there are three")
+    };
+    a.spawn();
+    b.start();
+    for key in ["damaged", "later", "last"] {
+        writes(b, key).await;
+    }
+    forced.start();
+    yields(b, "may have acknowledged writes").await;
+    b.stop();
+    let segment = b.data_dir().join("member/wal/0000000000000001.wal");
+    let mut bytes = fs::read(&segment).unwrap();
+    let at = bytes.windows(7).position(|it| it == b"damaged").unwrap();
+    bytes[at] ^= 1;
+    fs::write(&segment, bytes).unwrap();
+    assert!(b.run_to_error().stderr.contains("does not replace itself"));
+}
+
+#[tokio::test]
 async fn members_without_a_write_since_the_force_rejoin_by_themselves() {
     let mut cluster = after_force("auto").await;
     cluster.members[1].spawn();
@@ -118,6 +142,83 @@ async fn members_without_a_write_since_the_force_rejoin_by_themselves() {
     for member in &cluster.members[1..] {
         assert!(has(member, "forced").await && has(member, "before").await);
     }
+}
+
+/// Old volumes use the terms of the forced log again, and end with the same revision.
+async fn old_volumes_keep_what_they_wrote_after_a_force(write: impl AsyncFn(&ServerProcess)) {
+    let mut cluster = managed(3, &[]);
+    let old = |it: &ServerProcess| it.data_dir().with_file_name("old");
+    cluster.start();
+    cluster.members.iter_mut().for_each(ServerProcess::kill);
+    for member in &cluster.members {
+        copy_directory(&member.data_dir(), &old(member));
+    }
+    // Each round raises the term.
+    for key in ["a", "b", "c", "d", "e", "heartbeat"] {
+        cluster.start();
+        writes(&cluster.members[0], key).await;
+        cluster.members.iter_mut().for_each(|it| _ = it.stop());
+    }
+    let [forced, a, b] = &mut cluster.members[..] else {
+        unreachable!("there are three")
+    };
+    forced.set_cluster(&only(forced), "auto");
+    forced.set_extra_flags(FORCE);
+    forced.start();
+    forced.stop();
+    forced.set_extra_flags(&[]);
+    for member in [&mut *a, &mut *b] {
+        member.wipe();
+        copy_directory(&old(member), &member.data_dir());
+        member.spawn();
+    }
+    a.wait_until_ready();
+    b.wait_until_ready();
+    write(a).await;
+    cluster.set_initial_clusters("auto");
+    cluster.members[0].start();
+    yields(&mut cluster.members[1], "may have acknowledged writes").await;
+}
+
+#[tokio::test]
+async fn old_volumes_keep_their_keys_although_their_last_write_equals_that_of_the_forced_side() {
+    old_volumes_keep_what_they_wrote_after_a_force(async |member| {
+        for key in ["a", "other", "c", "d", "e", "heartbeat"] {
+            writes(member, key).await;
+        }
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn old_volumes_keep_a_role_that_they_added_after_a_force() {
+    old_volumes_keep_what_they_wrote_after_a_force(async |member| {
+        writes(member, "a").await;
+        let role = AuthRoleAddRequest { name: "r".into() };
+        member.connect().await.auth.role_add(role).await.unwrap();
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn new_machines_that_bootstrap_beside_a_growing_member_yield_to_it() {
+    let mut cluster = managed(3, &[]);
+    let first = &mut cluster.members[0];
+    first.set_cluster(&only(first), "auto");
+    first.start();
+    writes(first, "first").await;
+    first.stop();
+    let list = cluster.initial_cluster();
+    cluster.set_initial_clusters("new");
+    cluster.members[0].set_cluster(&list, "auto");
+    cluster.members[0].start();
+    cluster.members[1..]
+        .iter_mut()
+        .for_each(ServerProcess::spawn);
+    for member in &mut cluster.members[1..] {
+        yields(member, "has the better claim").await;
+    }
+    writes(&cluster.members[0], "second").await;
 }
 
 #[tokio::test]
@@ -393,6 +494,34 @@ async fn a_drill_on_a_machine_that_a_force_has_left_stops_nothing() {
     forced.start();
     sleep(Duration::from_secs(4)).await;
     assert_eq!(put(forced, "k", "v").await, Ok(()));
+}
+
+#[tokio::test]
+async fn a_drill_is_reported_and_stops_nothing_when_its_address_is_added_as_a_member() {
+    let (mut cluster, mut lab) = (Cluster::of(3, &[]), Cluster::of(1, FORCE));
+    cluster.start();
+    writes(&cluster.members[0], "before").await;
+    cluster.members[0].stop();
+    copy_directory(&cluster.members[0].data_dir(), &lab.members[0].data_dir());
+    cluster.members[0].start();
+    lab.start();
+    logs(&cluster.members[1], "present or former members").await;
+    let request = MemberAddRequest {
+        peer_ur_ls: vec![lab.members[0].peer_url()],
+        is_learner: true,
+    };
+    let mut members = cluster.members[1].connect().await.cluster;
+    eventually("the learner is added", async || {
+        members
+            .member_add(request.clone())
+            .await
+            .map_err(status_text)
+    })
+    .await;
+    sleep(Duration::from_secs(4)).await;
+    for member in &cluster.members {
+        writes(member, "after").await;
+    }
 }
 
 #[tokio::test]

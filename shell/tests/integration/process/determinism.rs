@@ -213,7 +213,7 @@ fn describe(member: &mut Member, text: &mut String, unconfirmed: &mut Vec<u64>) 
             | Output::ValuesRepaired { .. }
             | Output::AwaitsValue { .. }
             | Output::ValueLost { .. } => unreachable!("everything is in memory"),
-            Output::Removed | Output::Retired { .. } => writeln!(text, "removed"),
+            Output::Removed | Output::Retired { .. } | Output::Resumes => writeln!(text, "removed"),
             Output::Ask { urls, question, .. } => writeln!(text, "ask {urls:?} {question:?}"),
             Output::Findings(findings) => writeln!(text, "{findings:?}"),
             Output::Yielded(yielded) => writeln!(text, "{yielded:?}"),

@@ -68,6 +68,9 @@ fn force_a_survivor(operator: &mut Operator<'_, impl Site>, all: &[usize]) {
         all.iter().for_each(|it| operator.wipe(*it));
         return all.iter().for_each(|it| operator.restart(*it));
     };
+    // A member that has yielded ignores a flag that it had before.
+    operator.start_with(survivor, flags(survivor, &[survivor]));
+    operator.pass(2);
     operator.start_knowingly(
         survivor,
         Flags {

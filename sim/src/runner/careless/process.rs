@@ -56,8 +56,10 @@ impl Machines<'_> {
         let Some(volume) = &mut machine.volume else {
             return self.start_joiner(at, None);
         };
-        if !machine.flags.forces || machine.flags.is_manual {
-            let given_up = machine.flags.forces.then(Vec::new);
+        let is_left_over = volume.yielded.as_ref().is_some_and(|it| it.ignores_force);
+        let forces = machine.flags.forces && !is_left_over;
+        if !forces || machine.flags.is_manual {
+            let given_up = forces.then(Vec::new);
             return self.start_member(at, given_up);
         }
         let Recovered {
@@ -67,6 +69,7 @@ impl Machines<'_> {
         let mut own =
             raft::standing_of(&log, checkpoint.as_ref().map(|it| &*it.1)).expect("an intact disk");
         (own.history.cluster_id, own.list) = (volume.owner.cluster_id, member_list(&machine.flags));
+        own.has_yielded = volume.yielded.is_some();
         own.member = self.address(at);
         self.begin(at, Role::Forcing(Forcer::new(own, self.now).into()));
     }
@@ -166,6 +169,7 @@ impl Machines<'_> {
                 cluster_id: owner.cluster_id,
                 peer_urls: vec![url(at)],
                 yielded: yielded.clone(),
+                has_force_flag: flags.forces,
             },
             heartbeat: ELECTION_TIMEOUT / 5,
             election_timeout: ELECTION_TIMEOUT,
@@ -293,6 +297,12 @@ impl Machines<'_> {
             Output::Yielded(yielded) => {
                 volume.yielded = Some(Clone::clone(&yielded));
                 self.tell(format!("  machine {at}: {yielded:x?}"));
+            }
+            Output::Resumes => {
+                volume.yielded = None;
+                machine.end_process();
+                self.tell(format!("  machine {at} resumes"));
+                self.start_process(at);
             }
             Output::Retired { cluster_id } => {
                 let former = Owner {
