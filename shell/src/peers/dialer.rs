@@ -142,8 +142,11 @@ impl PeerStream {
         cx: &mut Context<'_>,
         result: Poll<io::Result<T>>,
     ) -> Poll<io::Result<T>> {
-        if let Poll::Ready(Err(_)) = result {
-            let _ = self.poll_read(cx, &mut ReadBuf::new(&mut [0; 8]));
+        if let Poll::Ready(Err(error)) = &result
+            && [io::ErrorKind::BrokenPipe, io::ErrorKind::ConnectionReset].contains(&error.kind())
+        {
+            // tokio does not try a read before its reactor has seen the closed socket. The write then fails again.
+            let _ = std::task::ready!(self.poll_read(cx, &mut ReadBuf::new(&mut [0; 8])));
         }
         result
     }
