@@ -10,6 +10,7 @@ pub mod disk_op;
 pub mod flow_control;
 mod force_new_cluster;
 mod heartbeats;
+pub mod layout;
 pub(crate) mod lineage;
 pub(crate) mod links;
 pub(crate) mod log_compaction;

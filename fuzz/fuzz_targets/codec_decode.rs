@@ -6,6 +6,7 @@
 use arbitrary::Arbitrary;
 use libfuzzer_sys::fuzz_target;
 use metastore_core::api::join::{JoinRequest, JoinResponse};
+use metastore_core::raft::layout;
 use metastore_core::raft::position_of;
 use metastore_core::raft::types::{Entry, LogId, Peer, SnapshotMeta, StoredMembership, Vote};
 use metastore_core::storage::codec;
@@ -31,11 +32,11 @@ enum Kind {
 
 /// Checks that a decoded value round-trips.
 macro_rules! stable {
-    ($type:ty, $bytes:expr) => {
-        if let Ok(value) = codec::decode::<$type>($bytes) {
-            let encoded = codec::encode(&value);
-            let again = codec::decode::<$type>(&encoded).expect("what was just encoded");
-            assert_eq!(codec::encode(&again), encoded);
+    ($codec:ident, $type:ty, $bytes:expr) => {
+        if let Ok(value) = $codec::decode::<$type>($bytes) {
+            let encoded = $codec::encode(&value);
+            let again = $codec::decode::<$type>(&encoded).expect("what was just encoded");
+            assert_eq!($codec::encode(&again), encoded);
         }
     };
 }
@@ -43,14 +44,14 @@ macro_rules! stable {
 fuzz_target!(|input: Input<'_>| {
     let bytes = input.bytes;
     match input.kind {
-        Kind::Vote => stable!(Vote, bytes),
-        Kind::LogId => stable!(LogId, bytes),
-        Kind::Entry => stable!(Entry, bytes),
-        Kind::Peer => stable!(Peer, bytes),
-        Kind::SnapshotMeta => stable!(SnapshotMeta, bytes),
-        Kind::Membership => stable!(StoredMembership, bytes),
+        Kind::Vote => stable!(layout, Vote, bytes),
+        Kind::LogId => stable!(layout, LogId, bytes),
+        Kind::Entry => stable!(layout, Entry, bytes),
+        Kind::Peer => stable!(codec, Peer, bytes),
+        Kind::SnapshotMeta => stable!(layout, SnapshotMeta, bytes),
+        Kind::Membership => stable!(layout, StoredMembership, bytes),
         Kind::SnapshotMetadata => drop(position_of(bytes)),
-        Kind::JoinRequest => stable!(JoinRequest, bytes),
-        Kind::JoinResponse => stable!(JoinResponse, bytes),
+        Kind::JoinRequest => stable!(codec, JoinRequest, bytes),
+        Kind::JoinResponse => stable!(codec, JoinResponse, bytes),
     }
 });

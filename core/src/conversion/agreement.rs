@@ -87,6 +87,8 @@ pub fn decide(own: &Offer, answers: &BTreeMap<u64, Answer>) -> Decision {
     } else {
         Decision::Commit
     };
+    // Collect the offers of this cluster's members. One that already runs on this member's checkpoint settles everything: it
+    // has committed, so all members had that checkpoint.
     let mut offers = BTreeMap::from([(own.member_id, own)]);
     for (id, answer) in answers {
         match answer {
@@ -101,6 +103,9 @@ pub fn decide(own: &Offer, answers: &BTreeMap<u64, Answer>) -> Decision {
             _ => {}
         }
     }
+    // The newest log has every committed write, and says who the members are. Of equal logs, that of a member wins over that
+    // of a process which has been removed. Nothing is decided until all those members have answered, because an absent one
+    // may have a newer log.
     let rank = |it: &&Offer| (it.last, it.members.contains_key(&it.member_id));
     let newest = offers.values().copied().max_by_key(rank).unwrap_or(own);
     let absent = || {
@@ -125,6 +130,8 @@ pub fn decide(own: &Offer, answers: &BTreeMap<u64, Answer>) -> Decision {
     if let Some(other) = find_diverged(newest, &all) {
         return Decision::Diverged(other);
     }
+    // The first phase: the owner of the newest log builds the checkpoint, and the others copy it. A checkpoint from before
+    // the end of that log does not count. The second phase: a member commits when it sees that all have the same one.
     match newest.prepared.filter(|it| it.last == newest.last) {
         None if newest.member_id == own.member_id => Decision::Build,
         Some(prepared) if own.prepared != Some(prepared) => {
@@ -149,6 +156,8 @@ fn find_diverged(newest: &Offer, all: &[&Offer]) -> Option<u64> {
     {
         return Some(newest.member_id);
     }
+    // Members that have applied the same entries must have the same data. If some differ, the one that disagrees with the
+    // most others is named.
     let opponents = |own: &Offer| {
         all.iter()
             .filter(|it| it.applied == own.applied && it.fingerprint != own.fingerprint)

@@ -10,6 +10,7 @@ use super::frame::{self, RecordingError};
 use crate::api::request::ClientRequest;
 use crate::member::{Input, Member, Output};
 use crate::raft::disk_op::DiskOp;
+use crate::raft::layout;
 use crate::raft::types::Entry;
 use crate::storage::codec;
 use crate::storage::wal::Record;
@@ -114,7 +115,7 @@ impl Event {
         let (tag, value) = frame::open(frame)?;
         Ok(match tag {
             INPUT => codec::decode(value).map(|(now, input)| Self::Input(now, input))?,
-            ENTRIES => Self::Entries(codec::decode(value)?),
+            ENTRIES => Self::Entries(layout::decode(value)?),
             STATUS => Self::Status(codec::decode(value)?),
             GAP => Self::Gap,
             PANIC => Self::Panic(codec::decode(value)?),

@@ -6,10 +6,10 @@ use super::event::{Event, Status, record_entries};
 use super::frame::RecordingError;
 use super::segment_start::LoadedBase;
 use crate::member::{Input, Member};
+use crate::raft::layout;
 use crate::raft::state_machine::StateMachineData;
 use crate::raft::types::Entry;
 use crate::state::StateView;
-use crate::storage::codec;
 
 /// A replay in progress. Load a base, then pass the events in order. At the start of a later segment, load its base if
 /// [`Replay::needs_base`] is true.
@@ -237,7 +237,7 @@ impl MemberReplay {
 
     fn compare_entries(&mut self, recorded: &[Entry]) -> Result<(), RecordingError> {
         let frame = self.appended.pop_front();
-        match frame.is_some_and(|it| it.ends_with(&codec::encode(&recorded))) {
+        match frame.is_some_and(|it| it.ends_with(&layout::encode(&recorded.to_vec()))) {
             true => Ok(()),
             false => Err(RecordingError::Diverged(
                 "the member does not append the same entries".into(),

@@ -15,6 +15,7 @@ use crate::mvcc::history::History;
 use crate::mvcc::keyspace::KeyspaceBuilder;
 use crate::mvcc::{FileSet, Record};
 use crate::raft::RecoveredLog;
+use crate::raft::layout::{self, Layout};
 use crate::raft::types::{Entry, LogId, Vote};
 use crate::state::checkpoint::SnapshotMetadata;
 use crate::storage::directories::Directories;
@@ -45,8 +46,11 @@ struct Header {
     time: Duration,
     /// Only at the start of a member.
     config: Option<MemberConfig>,
+    #[serde(with = "layout")]
     vote: Option<Vote>,
+    #[serde(with = "layout")]
     committed: Option<LogId>,
+    #[serde(with = "layout")]
     purged: Option<LogId>,
     directories: Directories,
     files: Arc<FileSet>,
@@ -128,7 +132,10 @@ impl Base {
             value_frame(RELEASE, &env!("CARGO_PKG_VERSION")),
             value_frame(HEADER, &self.header),
         ];
-        let entries = self.entries.into_iter().map(|it| value_frame(ENTRY, &it));
+        let entries = self
+            .entries
+            .into_iter()
+            .map(|it| value_frame(ENTRY, &it.fields()));
         let values = self
             .checkpoint
             .as_ref()
@@ -188,7 +195,7 @@ impl BaseDecoder {
                 }
             }
             (HEADER, value) => self.header = codec::decode(value)?,
-            (ENTRY, value) => self.entries.push(codec::decode(value)?),
+            (ENTRY, value) => self.entries.push(layout::decode(value)?),
             (CHUNK, value) => {
                 let decoder = self
                     .checkpoint

@@ -89,10 +89,13 @@ impl ElectionTimer {
     pub(super) fn handle_pre_vote(&mut self, cx: &Context, from: u64, request: &VoteRequest) {
         let (own, rival) = (cx.log.last_id(), request.last_log_id);
         let is_ahead = match self.state {
+            // A follower whose leader is alive refuses the pre-vote, so it has nobody to make way for.
             State::Following if cx.now < self.since + permille(cx, LEADER_LEASE_PERMILLE) => false,
+            // Of two candidates exactly one yields, because they order each other in the same way.
             State::Campaigning => (rival, from) > (own, cx.id),
             _ => rival >= own,
         };
+        // A pre-vote for a term in which this member has voted comes from a campaign that is over.
         if is_ahead
             && self.is_armed
             && !self.has_yielded
@@ -117,6 +120,8 @@ impl ElectionTimer {
         if !may_campaign {
             return false;
         }
+        // A new vote starts a new wait: a leader was elected, this member has passed its pre-vote and now asks for votes, or it
+        // has voted for another. A member that is behind keeps its longer wait until there is a leader.
         let vote = metrics::vote(&cx.raft);
         if self.vote.replace(vote).is_some_and(|it| it != vote) {
             self.has_yielded &= !vote.committed;
@@ -130,6 +135,7 @@ impl ElectionTimer {
                 },
             );
         }
+        // Otherwise the wait goes on. At its end this member campaigns, whatever its state was.
         if self.deadline(cx) > Some(cx.now) {
             return false;
         }

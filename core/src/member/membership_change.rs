@@ -444,8 +444,9 @@ impl MembershipChanges {
     fn start(&mut self, cx: &Context, step: MembershipStep, running: Running) {
         self.running = Some(running);
         let (raft, result) = (cx.raft.clone(), Rc::clone(&self.result));
+        let base = *cx.state_machine.borrow().membership.log_id();
         cx.spawn(async move {
-            let finished = step.run(raft).await;
+            let finished = step.run(raft, base).await;
             *result.borrow_mut() = Some(finished);
         });
     }

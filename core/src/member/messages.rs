@@ -215,8 +215,9 @@ impl Member {
             }
         }
         let (raft, outbox) = (self.cx.raft.clone(), Rc::clone(&self.cx.outbox));
+        let log = self.cx.log.clone();
         self.cx.spawn(async move {
-            let reply = rpc::serve(&raft, request).await;
+            let reply = rpc::serve(&raft, &log, request).await;
             outbox.borrow_mut().reply(from, call, reply);
         });
     }

@@ -33,6 +33,14 @@ struct Status {
 }
 
 impl Status {
+    fn assert_follows(&self, old: &Published) {
+        assert!(
+            self.applied >= old.applied,
+            "clients never see the applied index go back"
+        );
+        assert!(self.term >= old.term, "clients never see the term go back");
+    }
+
     fn of(published: &Published) -> Self {
         Self {
             applied: published.applied,
@@ -70,6 +78,7 @@ impl Member {
         if is_same && status == Status::of(old) {
             return;
         }
+        status.assert_follows(old);
         let view = state_machine.state.view();
         let list = |it: &StoredMembership| list_members(it.membership(), &view.members);
         let mut newest = list(&raft.membership);

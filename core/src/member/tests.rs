@@ -13,12 +13,12 @@ use crate::api::lease::LeaseResponse;
 use crate::api::response::{CommandResponse, MemberInfo};
 use crate::config::AutoCompaction;
 use crate::raft::disk_op::DiskOp;
+use crate::raft::layout;
 use crate::raft::message::{Body, Forwarded, MessageKind, PeerMessage};
 use crate::raft::network::{Reply, Request as PeerRequest};
 use crate::raft::types::{Entry, LogId, Vote};
 use crate::raft::{RecoveredLog, position_of};
 use crate::storage::checkpoint::{self, Encoder};
-use crate::storage::codec;
 use crate::storage::directories::Directories;
 use crate::storage::wal::Record;
 
@@ -40,15 +40,15 @@ impl Disk {
                 Record::Entry { index, payload } => {
                     self.entries.insert(
                         index,
-                        codec::decode(&payload).expect("an entry that this test wrote"),
+                        layout::decode(&payload).expect("an entry that this test wrote"),
                     );
                 }
                 Record::Vote(vote) => {
-                    self.vote = Some(codec::decode(&vote).expect("a vote that this test wrote"))
+                    self.vote = Some(layout::decode(&vote).expect("a vote that this test wrote"))
                 }
                 Record::TruncateFrom { index } => drop(self.entries.split_off(&index)),
                 Record::Committed(id) => {
-                    self.committed = Some(codec::decode(&id).expect("an id that this test wrote"));
+                    self.committed = Some(layout::decode(&id).expect("an id that this test wrote"));
                 }
                 Record::Purge { .. }
                 | Record::Opened

@@ -8,11 +8,8 @@ use std::time::Duration;
 
 use futures_util::{Stream, StreamExt};
 use openraft::AnyError;
-use openraft::entry::RaftEntry;
 use openraft::errors::{NetworkError, RPCError};
-use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, StreamAppendError, StreamAppendResult,
-};
+use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult};
 
 use super::flow_control::Window;
 use super::log_storage::entry_bytes;
@@ -20,7 +17,7 @@ use super::network::{Reply, Request, mismatched, unreachable_peer};
 use super::outbox::SharedOutbox;
 use super::retention::SharedLogRetention;
 use super::rpc::Call;
-use super::types::{LogId, TypeConfig};
+use super::types::{AppendResponse, LogId, TypeConfig};
 use crate::sizes::Size;
 
 /// The maximum number of pending requests on a local network, and on a distant link.
@@ -33,7 +30,7 @@ const DISTANT_BYTES_FACTOR: usize = 4;
 /// The timeout grows by its basic length for each of these pending bytes.
 const BYTES_PER_TIMEOUT: usize = 512 << 10;
 
-pub(super) type Appended = Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>;
+pub(super) type Appended = Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>;
 
 /// Sends requests while the limits allow it, and returns the results in the order of the requests.
 ///
@@ -85,8 +82,7 @@ impl<S> AppendStream<S> {
     }
 
     fn send(&mut self, request: AppendEntriesRequest<TypeConfig>) {
-        let prev = request.prev_log_id;
-        let last = request.entries.last().map(RaftEntry::log_id).or(prev);
+        let (prev, last) = (request.prev_log_id, request.last_log_id());
         let bytes = request.entries.iter().map(entry_bytes).sum();
         self.bytes += bytes;
         let shares = u32::try_from(self.bytes / BYTES_PER_TIMEOUT).unwrap_or(u32::MAX);
@@ -116,12 +112,15 @@ impl<S> AppendStream<S> {
             Err(reason) => return (Err(unreachable_peer(reason).into()), false),
         };
         let is_complete = match &response {
-            AppendEntriesResponse::PartialSuccess(partial) => *partial == append.last,
+            AppendResponse::PartialSuccess(partial) => *partial == append.last,
             _ => true,
         };
-        match response.into_stream_result(append.prev, append.last) {
+        let Some(result) = response.into_result(append.prev, append.last) else {
+            return (Err(mismatched().into()), false);
+        };
+        match result {
             // The peer has the entry that it says is missing. So this request overtook the previous one.
-            Err(StreamAppendError::Conflict(at)) if self.acknowledged >= Some(at) => {
+            Err(AppendError::Conflict { log_id, .. }) if self.acknowledged >= Some(log_id) => {
                 let overtaken = AnyError::error("an append overtook the one before it");
                 (Err(NetworkError::new(&overtaken).into()), false)
             }

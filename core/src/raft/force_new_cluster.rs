@@ -13,7 +13,7 @@ use crate::api::auth::Caller;
 use crate::api::command::{Command, NewHistory, Request};
 use crate::api::history::{Fork, Position};
 use crate::api::standing::Standing;
-use crate::storage::codec;
+use crate::raft::layout;
 use crate::storage::wal::Record;
 
 /// The member to force, and what its operator gives up.
@@ -62,12 +62,12 @@ pub fn force_new_cluster(log: &mut RecoveredLog, force: &Force, history_id: u64)
         let entry = Entry::new(LogId::new(leader.to_committed(), index), payload);
         records.push(Record::Entry {
             index,
-            payload: codec::encode(&entry),
+            payload: layout::encode(&entry),
         });
         log.entries.push(entry);
     }
     let position = LogId::new(leader.to_committed(), index + 1);
-    records.push(Record::Committed(codec::encode(&position)));
+    records.push(Record::Committed(layout::encode(&position)));
     log.committed = Some(position);
     records
 }

@@ -1,7 +1,8 @@
 //! Pipelined heartbeats to one peer, whose replies count however late they are.
 //!
-//! openraft 0.10.0-alpha.37 sends one heartbeat at a time, and ignores a reply that misses its timeout. So each heartbeat
-//! ends here within one interval, and succeeds if the peer has answered any heartbeat since the last one ended.
+//! openraft 0.10.2 sends a heartbeat only when the one before it has ended. A lost message, or a reply that waits for the
+//! peer's disk, would then keep all others back until the peer starts an election. So each heartbeat ends here within one
+//! interval, and succeeds if the peer has answered any heartbeat since the last one ended.
 //!
 //! This overstates how fresh the contact is, so openraft's leader lease proves nothing. No read or lease relies on it; see
 //! `member/read_index/quorum_check.rs`. A heartbeat also never advances the replication progress.
@@ -11,15 +12,15 @@ use std::pin::Pin;
 use std::task::Poll;
 use std::time::Duration;
 
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
+use openraft::raft::AppendEntriesRequest;
 use openraft::rt::AsyncRuntime;
 
 use super::append_stream::Appended;
-use super::network::{Reply, Request, unreachable_peer};
+use super::network::{Reply, Request, mismatched, unreachable_peer};
 use super::outbox::SharedOutbox;
 use super::rpc::Call;
 use super::runtime::Stepped;
-use super::types::{LogId, TypeConfig};
+use super::types::{AppendResponse, LogId, TypeConfig};
 
 /// The heartbeats of one leader to one peer.
 pub(super) struct Heartbeats {
@@ -60,15 +61,13 @@ impl Heartbeats {
                     return true;
                 };
                 match reply {
-                    Ok(Reply::Append(it @ AppendEntriesResponse::HigherVote(_))) => {
-                        result = Some(it)
-                    }
+                    Ok(Reply::Append(it @ AppendResponse::HigherVote(_))) => result = Some(it),
                     Ok(Reply::Append(it)) if result.is_none() && *expected == prev => {
                         result = Some(it)
                     }
                     // A conflict at another entry says nothing about this one.
                     Ok(Reply::Append(_)) if result.is_none() => {
-                        result = Some(AppendEntriesResponse::Success)
+                        result = Some(AppendResponse::Success)
                     }
                     _ => {}
                 }
@@ -86,8 +85,8 @@ impl Heartbeats {
             .stall_notices
             .replace(notices)
             .is_some_and(|it| it < notices);
-        match result.or(is_stalled.then_some(AppendEntriesResponse::Success)) {
-            Some(response) => Ok(response.into_stream_result(prev, prev)),
+        match result.or(is_stalled.then_some(AppendResponse::Success)) {
+            Some(response) => Ok(response.into_result(prev, prev).ok_or_else(mismatched)?),
             None => Err(unreachable_peer("no heartbeat was answered".into()).into()),
         }
     }

@@ -13,11 +13,13 @@ use std::io;
 use std::ops::{Bound, RangeBounds};
 use std::rc::Rc;
 
+use openraft::LogIdOptionExt;
 use openraft::entry::RaftEntry;
 use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::{LogState, OptionalSend, RaftLogReader};
 
 use self::unloaded::Unloaded;
+use super::layout::{self, Layout};
 use super::outbox::SharedOutbox;
 use super::types::{Entry, LogId, TypeConfig, Vote};
 use crate::api::command::Command;
@@ -84,6 +86,13 @@ impl LogStorage {
         let log = self.log.borrow();
         let mut at = log.range(id.index(), id.index() + 1);
         at.next().is_some_and(|stored| stored.entry.log_id() == id)
+    }
+
+    /// Whether the entry at this position is in memory, and its fsync has yet to complete.
+    pub(crate) fn is_unsynced(&self, id: LogId) -> bool {
+        let (log, outbox) = (self.log.borrow(), self.outbox.borrow());
+        let mut at = log.range(id.index(), id.index().saturating_add(1));
+        at.any(|it| it.entry.log_id() == id && !outbox.is_confirmed(it.ticket))
     }
 
     /// The log id at `index`, if that entry is in memory or was the last one purged.
@@ -320,7 +329,7 @@ impl Log {
 fn purge_record(log_id: LogId) -> Record {
     Record::Purge {
         index: log_id.index(),
-        payload: codec::encode(&log_id),
+        payload: layout::encode(&log_id),
     }
 }
 
@@ -402,11 +411,15 @@ impl RaftLogStorage<TypeConfig> for LogStorage {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
+        assert!(
+            vote.leader_id.term >= self.voted_term(),
+            "the term never goes back"
+        );
         self.log.borrow_mut().vote = Some(*vote);
         let durable = self
             .outbox
             .borrow_mut()
-            .write_synced(vec![Record::Vote(codec::encode(vote))]);
+            .write_synced(vec![Record::Vote(layout::encode(vote))]);
         durable.await.unwrap_or_else(|_| {
             Err(io::Error::other(
                 "the member stopped before its vote was durable",
@@ -415,11 +428,15 @@ impl RaftLogStorage<TypeConfig> for LogStorage {
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
-        self.log.borrow_mut().committed = committed;
+        let before = std::mem::replace(&mut self.log.borrow_mut().committed, committed);
+        assert!(
+            committed.next_index() >= before.next_index(),
+            "the commit index never goes back"
+        );
         if let Some(committed) = committed {
             self.outbox
                 .borrow_mut()
-                .write_without_sync(vec![Record::Committed(codec::encode(&committed))]);
+                .write_without_sync(vec![Record::Committed(layout::encode(&committed))]);
         }
         Ok(())
     }
@@ -449,7 +466,7 @@ impl RaftLogStorage<TypeConfig> for LogStorage {
                 );
             }
             let mut payload = Vec::with_capacity(entry_bytes(&entry));
-            codec::encode_into(&entry, &mut payload);
+            codec::encode_into(&entry.fields(), &mut payload);
             let bytes = payload.len();
             records.push(Record::Entry {
                 index: entry.index(),
@@ -475,6 +492,11 @@ impl RaftLogStorage<TypeConfig> for LogStorage {
         assert!(
             keep >= first,
             "entries below the checkpoint are committed and never truncated"
+        );
+        // `member/divergence.rs` has refused a leader that lacks one of them.
+        assert!(
+            keep >= log.committed.next_index(),
+            "no committed entry is truncated"
         );
         let keep_entries = usize::try_from(keep - first).unwrap_or(usize::MAX);
         while log.entries.len() > keep_entries {

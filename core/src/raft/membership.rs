@@ -3,9 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
-use openraft::{ChangeMembers, Membership};
+use openraft::raft::Precondition;
+use openraft::{ChangeMembers, EntryPayload, Membership};
 
-use super::types::{Peer, Raft};
+use super::types::{LogId, Peer, Raft, TypeConfig};
 use crate::api::error::{MembershipError, RequestError};
 use crate::api::membership::MembershipChange;
 
@@ -20,12 +21,18 @@ pub(crate) fn learners(membership: &MembershipConfig) -> impl Iterator<Item = u6
 }
 
 /// A membership change for openraft.
-pub(crate) struct MembershipStep(ChangeMembers<u64, Peer>);
+pub(crate) enum MembershipStep {
+    /// It leaves the voters as they are.
+    Members(ChangeMembers<u64, Peer>),
+    /// These memberships follow each other. The last one is not joint.
+    Voters(Vec<MembershipConfig>),
+}
 
 impl MembershipStep {
     /// The change that a client requested.
     pub(crate) fn of(change: MembershipChange, membership: &MembershipConfig) -> Self {
-        Self(match change {
+        let mut voters = BTreeSet::from_iter(membership.voter_ids());
+        Self::Members(match change {
             MembershipChange::Add {
                 id,
                 peer_urls,
@@ -37,13 +44,10 @@ impl MembershipStep {
                 };
                 ChangeMembers::AddNodes(BTreeMap::from([(id, peer)]))
             }
-            MembershipChange::Remove { id } => {
-                let ids = BTreeSet::from([id]);
-                match membership.voter_ids().any(|voter| voter == id) {
-                    true => ChangeMembers::RemoveVoters(ids),
-                    false => ChangeMembers::RemoveNodes(ids),
-                }
-            }
+            MembershipChange::Remove { id } => match voters.remove(&id) {
+                true => return Self::through_joint(membership, voters),
+                false => ChangeMembers::RemoveNodes(BTreeSet::from([id])),
+            },
             MembershipChange::Update { id, peer_urls } => {
                 let peer = Peer {
                     urls: peer_urls,
@@ -53,29 +57,77 @@ impl MembershipStep {
                 };
                 ChangeMembers::SetNodes(BTreeMap::from([(id, peer)]))
             }
-            MembershipChange::Promote { id } => ChangeMembers::AddVoterIds(BTreeSet::from([id])),
+            MembershipChange::Promote { id } => {
+                voters.insert(id);
+                return Self::through_joint(membership, voters);
+            }
         })
+    }
+
+    /// openraft 0.10.2 would change one voter with a single entry, which it does not send to a voter that leaves. That member
+    /// learns of its removal from the joint configuration, as in release 0.2.0.
+    fn through_joint(membership: &MembershipConfig, voters: BTreeSet<u64>) -> Self {
+        let configurations = vec![membership.voter_ids().collect(), voters];
+        let joint = with_voters(membership, configurations, |_| true);
+        let last = after_joint(&joint);
+        Self::Voters(vec![joint, last])
     }
 
     /// The step that completes a joint configuration left behind by an earlier leader. `None` if the membership is not
     /// joint.
     pub(crate) fn unfinished(membership: &MembershipConfig) -> Option<Self> {
         let joint = membership.get_joint_config().len() > 1;
-        joint.then(|| Self(ChangeMembers::AddVoterIds(BTreeSet::new())))
+        joint.then(|| Self::Voters(vec![after_joint(membership)]))
     }
 
-    /// Performs the change. Adding or removing a voter goes through a joint configuration.
-    pub(crate) async fn run(self, raft: Raft) -> Result<(), RequestError> {
-        match raft.change_membership(self.0, false).await {
-            Ok(_) => Ok(()),
-            Err(RaftError::Fatal(_)) => Err(RequestError::Stopped),
-            Err(RaftError::APIError(ClientWriteError::ChangeMembershipError(
-                ChangeMembershipError::EmptyMembership(_),
-            ))) => Err(RequestError::Membership(MembershipError::NotEnoughStarted)),
-            // A change may take two entries, and the first one may be in the log.
-            Err(RaftError::APIError(_)) => Err(RequestError::LeaderChanged),
+    /// Performs the change. `base` is the entry with the membership for which it was made.
+    pub(crate) async fn run(self, raft: Raft, mut base: Option<LogId>) -> Result<(), RequestError> {
+        match self {
+            Self::Members(change) => drop(
+                raft.change_membership(change, false)
+                    .await
+                    .map_err(error_of)?,
+            ),
+            Self::Voters(memberships) => {
+                for membership in memberships {
+                    let is_next = Precondition::LastMembershipLogId {
+                        last_membership_log_id: base,
+                    };
+                    let append = raft.append_membership(membership, EntryPayload::Blank, [is_next]);
+                    base = Some(append.await.map_err(error_of)?.log_id);
+                }
+            }
         }
+        Ok(())
     }
+}
+
+fn error_of(error: RaftError<TypeConfig, ClientWriteError<TypeConfig>>) -> RequestError {
+    match error {
+        RaftError::Fatal(_) => RequestError::Stopped,
+        RaftError::APIError(ClientWriteError::ChangeMembershipError(
+            ChangeMembershipError::EmptyMembership(_),
+        )) => RequestError::Membership(MembershipError::NotEnoughStarted),
+        // A change may take two entries, and the first one may be in the log.
+        RaftError::APIError(_) => RequestError::LeaderChanged,
+    }
+}
+
+/// The second configuration of a joint membership, without the voters that only the first has.
+fn after_joint(joint: &MembershipConfig) -> MembershipConfig {
+    let voters = joint.get_joint_config().last().cloned().unwrap_or_default();
+    let stays = |id| voters.contains(&id) || joint.voter_ids().all(|it| it != id);
+    with_voters(joint, vec![voters.clone()], stays)
+}
+
+fn with_voters(
+    membership: &MembershipConfig,
+    configurations: Vec<BTreeSet<u64>>,
+    stays: impl Fn(u64) -> bool,
+) -> MembershipConfig {
+    let members = membership.nodes().filter(|(id, _)| stays(**id));
+    let members = BTreeMap::from_iter(members.map(|(id, peer)| (*id, peer.clone())));
+    Membership::new(configurations, members).expect("only members are promoted")
 }
 
 /// Whether the leader has work left on this membership: it is joint, or a joining voter awaits promotion.
@@ -90,5 +142,5 @@ pub(crate) fn joining_voters(membership: &MembershipConfig) -> impl Iterator<Ite
             .get_node(id)
             .is_some_and(|peer| peer.added_as_voter)
     };
-    membership.learner_ids().filter(added_as_voter)
+    membership.non_write_voter_ids().filter(added_as_voter)
 }

@@ -3,11 +3,11 @@
 use std::fmt;
 
 use openraft::entry::RaftEntry;
-use openraft::raft::AppendEntriesResponse;
 use serde::{Deserialize, Serialize};
 
 use super::network::{Reply, Request};
 use super::snapshot_send::CHUNKS_MAX;
+use super::types::AppendResponse;
 use crate::api::command::Command;
 use crate::api::error::RequestError;
 use crate::api::lease::{LeaseRequest, LeaseResponse};
@@ -131,11 +131,11 @@ impl Body {
             leader_commit: None,
             entries: Vec::new(),
         };
-        let ballot = openraft::raft::VoteRequest::new(vote, None);
+        let ballot = openraft::raft::VoteRequest::new(vote, None).into();
         [
             Self::Request(Request::Append(append)),
             Self::Request(Request::Vote(ballot)),
-            Self::Reply(Reply::Append(AppendEntriesResponse::HigherVote(vote))),
+            Self::Reply(Reply::Append(AppendResponse::HigherVote(vote))),
         ]
     }
 
@@ -252,7 +252,7 @@ impl PeerMessage {
             Body::Request(Request::Vote(rpc) | Request::PreVote(rpc)) => &rpc.vote,
             Body::Request(Request::Chunk(chunk)) => &chunk.vote(),
             Body::Request(Request::Transfer(rpc)) => rpc.from_leader(),
-            Body::Reply(Reply::Append(AppendEntriesResponse::HigherVote(vote))) => vote,
+            Body::Reply(Reply::Append(AppendResponse::HigherVote(vote))) => vote,
             Body::Reply(Reply::Vote(reply)) => &reply.vote,
             Body::Reply(Reply::Snapshot(reply)) => &reply.vote,
             _ => return None,
@@ -312,9 +312,9 @@ impl fmt::Debug for PeerMessage {
             Body::Request(Request::Append(rpc) | Request::AppendInOrder(rpc)) => {
                 return write!(f, "#{} append {rpc}", self.call);
             }
-            Body::Request(Request::Vote(rpc)) => return write!(f, "#{} vote {rpc}", self.call),
+            Body::Request(Request::Vote(rpc)) => return write!(f, "#{} vote {rpc:?}", self.call),
             Body::Request(Request::PreVote(rpc)) => {
-                return write!(f, "#{} pre-vote {rpc}", self.call);
+                return write!(f, "#{} pre-vote {rpc:?}", self.call);
             }
             Body::Request(Request::Chunk(chunk)) => {
                 let (transfer, number) = (chunk.transfer, chunk.number);
@@ -328,7 +328,7 @@ impl fmt::Debug for PeerMessage {
             Body::Request(Request::Snapshot(_)) => "request for a snapshot",
             Body::Reply(Reply::Values(_)) => "values",
             Body::Reply(Reply::Append(reply)) => {
-                return write!(f, "#{} append reply {reply}", self.call);
+                return write!(f, "#{} append reply {reply:?}", self.call);
             }
             Body::Reply(Reply::Vote(reply)) => {
                 return write!(f, "#{} vote reply {reply}", self.call);

@@ -10,21 +10,22 @@ use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{Backoff, RPCOption};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult,
-    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendResult, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse, VoteRequest,
+    VoteResponse,
 };
 use openraft::{AnyError, RaftNetworkFactory, RaftNetworkV2};
 use serde::{Deserialize, Serialize};
 
 use super::append_stream::AppendStream;
 use super::heartbeats::Heartbeats;
+use super::layout;
 use super::openraft_config::INSTALL_TIMEOUT_MS;
 use super::outbox::SharedOutbox;
 use super::retention::{self, SharedLogRetention};
 use super::rpc::Call;
 use super::snapshot_send::{self, Chunk};
 use super::state_machine::{SnapshotData, StateDigest};
-use super::types::{Peer, Snapshot, TypeConfig, Vote};
+use super::types::{self, Append, AppendResponse, Peer, Snapshot, TypeConfig, Vote};
 use crate::config::{MemberConfig, MemberLimits};
 use crate::mvcc::Record;
 
@@ -35,13 +36,13 @@ const PAUSE_MAX: Duration = Duration::from_millis(200);
 /// A request to another member.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) enum Request {
-    Append(AppendEntriesRequest<TypeConfig>),
+    Append(#[serde(with = "layout")] Append),
     /// An append that must stay behind the previous ones, even if it has no entries.
-    AppendInOrder(AppendEntriesRequest<TypeConfig>),
-    Vote(VoteRequest<TypeConfig>),
-    PreVote(VoteRequest<TypeConfig>),
+    AppendInOrder(#[serde(with = "layout")] Append),
+    Vote(types::VoteRequest),
+    PreVote(types::VoteRequest),
     Chunk(Chunk),
-    Transfer(TransferLeaderRequest<TypeConfig>),
+    Transfer(#[serde(with = "layout")] TransferLeaderRequest<TypeConfig>),
     /// The receiver was removed from the cluster.
     RemovalNotice,
     /// Carries the sender's state hashes for the corruption check. It gets no reply.
@@ -57,10 +58,10 @@ pub(crate) enum Request {
 /// A reply to a request.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) enum Reply {
-    Append(AppendEntriesResponse<TypeConfig>),
-    Vote(VoteResponse<TypeConfig>),
-    Snapshot(SnapshotResponse<TypeConfig>),
-    Transfer(TransferLeaderResponse<TypeConfig>),
+    Append(AppendResponse),
+    Vote(#[serde(with = "layout")] VoteResponse<TypeConfig>),
+    Snapshot(#[serde(with = "layout")] SnapshotResponse<TypeConfig>),
+    Transfer(#[serde(with = "layout")] TransferLeaderResponse<TypeConfig>),
     /// The peer received the request.
     Acknowledged,
     /// The requester was removed from the cluster, so the peer does not serve it.
@@ -157,18 +158,19 @@ pub(super) fn mismatched() -> Unreachable<TypeConfig> {
 }
 
 /// The results of a stream of appends, in order.
-type Appended<'s> = BoxStream<'s, Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>>;
+type Appended<'s> = BoxStream<'s, Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>>;
 
 impl RaftNetworkV2<TypeConfig> for PeerClient {
     type SnapshotData = SnapshotData;
 
     async fn append_entries(
         &mut self,
-        rpc: AppendEntriesRequest<TypeConfig>,
+        rpc: Append,
         _option: RPCOption,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
+    ) -> Result<AppendResult<TypeConfig>, RPCError<TypeConfig>> {
+        let (prev, last) = (rpc.prev_log_id, rpc.last_log_id());
         match self.call(Request::Append(rpc)).await? {
-            Reply::Append(reply) => Ok(reply),
+            Reply::Append(reply) => Ok(reply.into_result(prev, last).ok_or_else(mismatched)?),
             _ => Err(mismatched().into()),
         }
     }
@@ -178,7 +180,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         rpc: VoteRequest<TypeConfig>,
         _option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        match self.call(Request::Vote(rpc)).await? {
+        match self.call(Request::Vote(rpc.into())).await? {
             Reply::Vote(reply) => Ok(reply),
             _ => Err(mismatched().into()),
         }
@@ -189,7 +191,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         rpc: VoteRequest<TypeConfig>,
         _option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        match self.call(Request::PreVote(rpc)).await? {
+        match self.call(Request::PreVote(rpc.into())).await? {
             Reply::Vote(reply) => Ok(reply),
             _ => Err(mismatched().into()),
         }
@@ -201,7 +203,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         _option: RPCOption,
     ) -> BoxFuture<'s, Result<Appended<'s>, RPCError<TypeConfig>>>
     where
-        S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
+        S: Stream<Item = Append> + OptionalSend + Unpin + 'static,
     {
         // openraft passes a heartbeat as a stream of one request, and replication as one of unknown length.
         if input.size_hint() == (1, Some(1)) {

@@ -15,10 +15,10 @@ use crate::api::lease::LeaseTerms;
 use crate::auth::AuthStore;
 use crate::mvcc::Store;
 use crate::mvcc::ValueError;
+use crate::raft::layout;
 use crate::state::State;
 use crate::state::checkpoint::EncodedMetadata;
 use crate::state::cluster::{ClusterState, VERSION};
-use crate::storage::codec;
 
 /// The log index of a restored checkpoint. Its term is 0, so the first election proceeds as in any new cluster.
 pub const RESTORED_INDEX: u64 = 1;
@@ -58,7 +58,7 @@ pub(crate) fn restored_metadata(
         last_membership: StoredMembership::new(last_log_id, membership),
     };
     let metadata = EncodedMetadata {
-        meta: codec::encode(&meta),
+        meta: layout::encode(&meta),
         leases,
         auth: auth.encode(),
         quotas: Some(quotas).filter(|it| it.encoded_len() > 0),

@@ -220,6 +220,10 @@ impl Outbox {
 
     /// Completes all writes up to and including ticket `up_to` with the disk's result.
     pub(crate) fn confirm_writes(&mut self, up_to: u64, result: &Result<(), String>) {
+        assert!(
+            (self.confirmed_ticket..=self.last_ticket).contains(&up_to),
+            "the disk confirms only writes that it was given, and in their order"
+        );
         self.confirmed_ticket = up_to;
         while self
             .pending_writes

@@ -11,6 +11,8 @@ use openraft::AsyncRuntime;
 use openraft::rt::Instant as _;
 use openraft::type_config::alias::OneshotReceiverOf;
 
+use super::log_storage::LogStorage;
+use super::metrics;
 use super::network::{Reply, Request};
 use super::outbox::SharedOutbox;
 use super::runtime::{Instant, Sleep, Stepped};
@@ -127,20 +129,27 @@ pub(crate) async fn notify_removed(outbox: SharedOutbox, to: u64, timeout: Durat
 }
 
 /// Serves a request of a peer.
-pub(crate) async fn serve(raft: &Raft, request: Request) -> Reply {
+pub(crate) async fn serve(raft: &Raft, log: &LogStorage, request: Request) -> Reply {
     let served = match request {
-        Request::Append(rpc) | Request::AppendInOrder(rpc) => raft
-            .append_entries(rpc)
-            .await
-            .map(Reply::Append)
-            .map_err(|e| e.to_string()),
+        Request::Append(rpc) | Request::AppendInOrder(rpc) => {
+            let result = raft.append_entries(rpc).await;
+            if let Ok(Ok(Some(last))) = result {
+                assert!(
+                    !log.is_unsynced(last),
+                    "an append is acknowledged only after its fsync"
+                );
+            }
+            result
+                .map(|it| Reply::Append(it.into()))
+                .map_err(|e| e.to_string())
+        }
         Request::Vote(rpc) => raft
-            .vote(rpc)
+            .vote(rpc.for_voter(metrics::vote(raft)))
             .await
             .map(Reply::Vote)
             .map_err(|e| e.to_string()),
         Request::PreVote(rpc) => raft
-            .pre_vote(rpc)
+            .pre_vote(rpc.for_voter(metrics::vote(raft)))
             .await
             .map(Reply::Vote)
             .map_err(|e| e.to_string()),

@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use openraft::async_runtime::Mutex as _;
 use openraft::raft::SnapshotResponse;
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
+use openraft::raft::{AppendEntriesRequest, AppendError};
 use openraft::type_config::TypeConfigExt;
 
 use super::log_storage::LogStorage;
@@ -163,7 +163,7 @@ impl Installer {
             leader_commit: None,
         };
         match self.raft.append_entries(nothing).await {
-            Ok(AppendEntriesResponse::HigherVote(own)) => Err(snapshot_reply(own)),
+            Ok(Err(AppendError::HigherVote(own))) => Err(snapshot_reply(own)),
             Ok(_) => Ok(self.log.contains(last)),
             Err(error) => Err(Reply::Failed(error.to_string())),
         }

@@ -47,6 +47,7 @@ const LOSS_PAUSE: Duration = Duration::from_millis(100);
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct Chunk {
     /// The leader that sends it.
+    #[serde(with = "super::layout")]
     pub(super) vote: Vote,
     /// Identifies the transfer. Within one incarnation of the sender, later transfers have greater numbers.
     pub(crate) transfer: u64,

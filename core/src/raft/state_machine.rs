@@ -7,6 +7,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use futures_util::{Stream, StreamExt};
+use openraft::LogIdOptionExt;
 use openraft::entry::RaftEntry;
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::type_config::TypeConfigExt;
@@ -26,11 +27,11 @@ use crate::config::ValueConfig;
 use crate::config::{MemberConfig, MemberLimits};
 use crate::mvcc::work::Work;
 use crate::mvcc::{Store, txn};
+use crate::raft::layout;
 use crate::raft::request_id::first_request_id;
 use crate::sizes::Size;
 use crate::state::checkpoint::{BadMetadata, Checkpoint, EncodedMetadata, SnapshotMetadata};
 use crate::state::{Digest, LargeDelete, State, StateHasher, StateMetadata, StateView};
-use crate::storage::codec;
 
 #[cfg(test)]
 mod tests;
@@ -245,6 +246,8 @@ impl StateMachineData {
 
     /// Replaces the state with a durable snapshot at `index`.
     fn install(&mut self, meta: &SnapshotMeta, data: &SnapshotData, index: u64) {
+        let applied = self.last_applied.index();
+        assert!(Some(index) >= applied, "a snapshot undoes no entry");
         *self = Self {
             replaced_by_snapshot: true,
             installed: Some(index),
@@ -273,7 +276,7 @@ pub(super) fn decode_metadata(
     bytes: &[u8],
 ) -> Result<(EncodedMetadata, SnapshotMeta), BadMetadata> {
     let metadata = EncodedMetadata::decode(bytes).map_err(|e| BadMetadata(e.to_string()))?;
-    let meta = codec::decode(&metadata.meta).map_err(|e| BadMetadata(e.to_string()))?;
+    let meta = layout::decode(&metadata.meta).map_err(|e| BadMetadata(e.to_string()))?;
     Ok((metadata, meta))
 }
 
@@ -284,7 +287,7 @@ pub(super) fn snapshot_from(store: Store, description: &[u8]) -> Result<Snapshot
 
 pub(super) fn checkpoint_from(meta: &SnapshotMeta, view: StateView, index: u64) -> Checkpoint {
     let description = SnapshotMetadata {
-        meta: codec::encode(meta),
+        meta: layout::encode(meta),
         members: view.members.values().cloned().collect(),
         leases: view.leases.into(),
         auth: view.auth,
@@ -441,7 +444,8 @@ impl StateMachine {
     fn apply_entry(&mut self, entry: &Entry, with_response: bool, deleted: Option<LargeDelete>) {
         let mut data = self.data.borrow_mut();
         let log_id = entry.log_id();
-        data.last_applied = Some(log_id);
+        let before = data.last_applied.replace(log_id);
+        assert!(before.index() < Some(log_id.index()), "apply goes forward");
         match &entry.payload {
             EntryPayload::Normal(command) => {
                 let index = log_id.index();

@@ -4,12 +4,13 @@
 use openraft::entry::RaftEntry;
 use openraft::errors::ClientWriteError;
 use openraft::impls::{BoxedErrorSource, InlineBatch, leader_id_std};
-use openraft::raft::ClientWriteResult;
 use openraft::raft::responder::Responder;
+use openraft::raft::{AppendError, AppendResult, ClientWriteResult};
 use openraft::type_config::alias;
 use openraft::{EntryPayload, OptionalSend, RaftTypeConfig};
 use serde::{Deserialize, Serialize};
 
+use super::layout;
 use super::outbox::SharedOutbox;
 use super::runtime::Stepped;
 use crate::api::command::Command;
@@ -21,15 +22,16 @@ pub struct TypeConfig;
 // Written by hand, because openraft's macro cannot name our own responder.
 impl RaftTypeConfig for TypeConfig {
     type D = Command;
-    // The response to a command goes through the outbox and not through openraft. openraft's response type must be
-    // serialisable, and a response never leaves this process.
+    // The response to a command goes through the outbox, because followers need it too.
     type R = ();
     type NodeId = u64;
     type Node = Peer;
     type Term = u64;
     type LeaderId = leader_id_std::LeaderId<u64, u64>;
     type Vote = openraft::Vote<Self::LeaderId>;
-    type Payload = EntryPayload<Command, u64, Peer>;
+    type Membership = openraft::Membership<u64, Peer>;
+    type MembershipEdit = openraft::ChangeMembers<u64, Peer>;
+    type Payload = EntryPayload<Command, Self::Membership>;
     type Entry = openraft::Entry<alias::CommittedLeaderIdOf<Self>, Self::Payload>;
     type AsyncRuntime = Stepped;
     type Responder<T>
@@ -59,8 +61,6 @@ pub type LogId = alias::LogIdOf<TypeConfig>;
 pub type Entry = alias::EntryOf<TypeConfig>;
 /// An append from a leader to a follower.
 pub(crate) type Append = openraft::raft::AppendEntriesRequest<TypeConfig>;
-/// A request for a vote or a pre-vote.
-pub(crate) type VoteRequest = openraft::raft::VoteRequest<TypeConfig>;
 /// The response to a [`VoteRequest`].
 pub(crate) type VoteResponse = openraft::raft::VoteResponse<TypeConfig>;
 /// The vote of a member: a term and a candidate.
@@ -73,6 +73,83 @@ pub type SnapshotMeta = alias::SnapshotMetaOf<TypeConfig>;
 pub type Snapshot = alias::SnapshotOf<TypeConfig, super::state_machine::SnapshotData>;
 /// The raft node of one member.
 pub type Raft = openraft::Raft<TypeConfig, super::state_machine::StateMachine>;
+
+/// A request for a vote or a pre-vote.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct VoteRequest {
+    #[serde(with = "layout")]
+    pub(crate) vote: Vote,
+    #[serde(with = "layout")]
+    pub(crate) last_log_id: Option<LogId>,
+    /// Whether the leader of the previous term has asked the candidate to succeed it.
+    pub(crate) is_transfer: bool,
+}
+
+impl From<openraft::raft::VoteRequest<TypeConfig>> for VoteRequest {
+    fn from(request: openraft::raft::VoteRequest<TypeConfig>) -> Self {
+        Self {
+            vote: request.vote,
+            last_log_id: request.last_log_id,
+            is_transfer: request.leadership_transfer_from.is_some(),
+        }
+    }
+}
+
+impl VoteRequest {
+    /// The request for a voter that has the vote `own`. A transfer overrides only the lease of the leader that began it.
+    /// A term has one leader, so the message need not name it.
+    pub(crate) fn for_voter(self, own: Vote) -> openraft::raft::VoteRequest<TypeConfig> {
+        let is_next_term = own.leader_id.term.checked_add(1) == Some(self.vote.leader_id.term);
+        openraft::raft::VoteRequest {
+            vote: self.vote,
+            last_log_id: self.last_log_id,
+            leadership_transfer_from: (self.is_transfer && is_next_term).then_some(own),
+        }
+    }
+}
+
+/// The response to an [`Append`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum AppendResponse {
+    /// The follower has all entries on its disk.
+    Success,
+    /// It has them up to this one.
+    PartialSuccess(#[serde(with = "layout")] Option<LogId>),
+    /// It lacks the entry before them.
+    Conflict,
+    /// It has this later vote.
+    HigherVote(#[serde(with = "layout")] Vote),
+}
+
+impl From<AppendResult<TypeConfig>> for AppendResponse {
+    fn from(result: AppendResult<TypeConfig>) -> Self {
+        match result {
+            Ok(_) => Self::Success,
+            Err(AppendError::Conflict { .. }) => Self::Conflict,
+            Err(AppendError::HigherVote(vote)) => Self::HigherVote(vote),
+        }
+    }
+}
+
+impl AppendResponse {
+    /// The result of an append with the entries after `prev` up to `last`. It is `None` for a conflict with no entry, which
+    /// no member reports.
+    pub(crate) fn into_result(
+        self,
+        prev: Option<LogId>,
+        last: Option<LogId>,
+    ) -> Option<AppendResult<TypeConfig>> {
+        Some(match self {
+            Self::Success => Ok(last),
+            Self::PartialSuccess(matching) => Ok(matching),
+            Self::Conflict => Err(AppendError::Conflict {
+                log_id: prev?,
+                hint: None,
+            }),
+            Self::HigherVote(vote) => Err(AppendError::HigherVote(vote)),
+        })
+    }
+}
 
 /// The log ids that an append proves to be in the leader's log, in ascending order.
 pub(crate) fn log_ids(append: &Append) -> impl Iterator<Item = LogId> {

@@ -16,6 +16,12 @@ const VALUE_BYTES_MAX: usize = 256 << 20;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DecodeError(String);
 
+impl DecodeError {
+    pub(crate) fn new(reason: &str) -> Self {
+        Self(reason.into())
+    }
+}
+
 impl fmt::Display for DecodeError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "malformed consensus record: {}", self.0)

@@ -318,7 +318,7 @@ fn a_member_that_has_yielded_is_not_forced_while_the_winner_may_be_silent() {
             has_leader: false,
             ..standing(1, "abcd", "abcd")
         };
-        let answers = empty(&[("b", "B"), ("c", "C")], "abcd");
+        let answers = empty(&[("B", "b"), ("C", "c")], "abcd");
         let decision =
             Forcer::new(own, Duration::ZERO).end_round(Duration::from_secs(10), &answers);
         assert_eq!(matches!(decision, Some(Decision::Force(_))), is_forced);

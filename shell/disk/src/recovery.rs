@@ -7,10 +7,11 @@ use std::{io, panic, thread};
 use metastore_core::api::standing::Standing;
 use metastore_core::member::Recovered;
 use metastore_core::mvcc::Store;
+use metastore_core::raft::layout;
 use metastore_core::raft::{self, Force, RecoveredLog, force_new_cluster};
 use metastore_core::state::checkpoint::BadMetadata;
 use metastore_core::storage::checkpoint::{self};
-use metastore_core::storage::codec::{self, DecodeError};
+use metastore_core::storage::codec::DecodeError;
 use metastore_core::storage::wal::{CorruptionKind, Replayed};
 
 use crate::checkpoint_file::{CheckpointError, CheckpointFile, Checkpoints};
@@ -315,14 +316,14 @@ pub fn decode_log(
 fn decode_records(replayed: Replayed) -> Result<RecoveredLog, MalformedLog> {
     let mut log = RecoveredLog::default();
     if let Some(vote) = replayed.vote {
-        log.vote = Some(codec::decode(&vote)?);
+        log.vote = Some(layout::decode(&vote)?);
     }
     if let Some(committed) = replayed.committed {
-        log.committed = Some(codec::decode(&committed)?);
+        log.committed = Some(layout::decode(&committed)?);
     }
     log.entries.reserve_exact(replayed.entries.len());
     for (index, payload) in replayed.entries {
-        let entry = codec::decode(&payload).map_err(|it| MalformedLog::Entry(index, it))?;
+        let entry = layout::decode(&payload).map_err(|it| MalformedLog::Entry(index, it))?;
         log.entries.push(entry);
     }
     Ok(log)

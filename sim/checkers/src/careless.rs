@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use metastore_core::api::history::History;
 use metastore_core::raft::RecoveredLog;
-use metastore_core::storage::codec;
+use metastore_core::raft::layout;
 use metastore_core::storage::wal::Record;
 
 use self::operator::Operator;
@@ -162,7 +162,7 @@ pub fn forged_records(log: &RecoveredLog, write: u64) -> Option<Vec<Record>> {
     let mut entries = Vec::from_iter(
         log.entries
             .iter()
-            .map(|it| (it.log_id.index(), codec::encode(it))),
+            .map(|it| (it.log_id.index(), layout::encode(it))),
     );
     let value_in = |bytes: &[u8]| bytes.windows(text.len()).rposition(|it| it == text);
     let mut places = entries.iter().enumerate();

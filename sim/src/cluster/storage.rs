@@ -7,9 +7,9 @@ use madsim::time::sleep;
 use metastore_checkers::Failure;
 use metastore_core::member::Input;
 use metastore_core::raft::disk_op::Stage;
+use metastore_core::raft::layout;
 use metastore_core::raft::types::Vote;
 use metastore_core::state::checkpoint::Checkpoint;
-use metastore_core::storage::codec;
 use metastore_core::storage::directories::Directories;
 use metastore_core::storage::wal::Record;
 use metastore_disk::store::Written;
@@ -172,7 +172,7 @@ async fn commit(cluster: &Rc<Cluster>, process: &Rc<Process>, votes: &mut Vec<Vo
 /// The vote in a record.
 pub(crate) fn vote(record: &Record) -> Option<Vote> {
     match record {
-        Record::Vote(bytes) => Some(codec::decode(bytes).expect("the core encoded it")),
+        Record::Vote(bytes) => Some(layout::decode(bytes).expect("the core encoded it")),
         _ => None,
     }
 }

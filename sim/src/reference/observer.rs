@@ -13,10 +13,10 @@ use metastore_core::member::admission::{
 };
 use metastore_core::member::{Input, Member, Output};
 use metastore_core::raft::disk_op::DiskOp;
+use metastore_core::raft::layout;
 use metastore_core::raft::replica::command_of;
 use metastore_core::raft::types::Entry;
 use metastore_core::state::published::Published;
-use metastore_core::storage::codec;
 use metastore_core::storage::wal::Record;
 use metastore_model::Error;
 
@@ -140,7 +140,7 @@ impl Cluster {
                     if let Record::Entry { index, payload } = record
                         && *index >= self.reference.borrow().next_index()
                     {
-                        let entry = codec::decode(payload).expect("the core has encoded it");
+                        let entry = layout::decode(payload).expect("the core has encoded it");
                         targeted::entry_appended(self, process, &entry);
                         process.observed.borrow_mut().entries.insert(*index, entry);
                     }

@@ -2,8 +2,8 @@
 
 use super::*;
 use crate::api::membership::MembershipChange;
+use crate::raft::layout;
 use crate::raft::types::Vote;
-use crate::storage::codec;
 use crate::storage::wal::Record;
 
 /// Starts member 1 from its disk, with a membership of its own at the end of the log.
@@ -53,7 +53,7 @@ fn a_forced_new_cluster_keeps_all_data_over_restarts() {
 
 #[test]
 fn a_new_cluster_can_be_forced_without_any_log_entries() {
-    let vote = Record::Vote(codec::encode(&Vote::new(3, 2)));
+    let vote = Record::Vote(layout::encode(&Vote::new(3, 2)));
     for records in [vec![], vec![vote]] {
         let mut cluster = Cluster::new(0);
         cluster.disks.entry(1).or_default().write(records);

@@ -8,6 +8,8 @@ use metastore_proto::etcdserverpb::PutRequest;
 use openraft::EntryPayload;
 use openraft::vote::RaftLeaderId;
 
+use openraft::entry::RaftEntry;
+
 use super::*;
 use crate::api::command::{Command, Request as CommandRequest};
 use crate::raft::message::Body;
@@ -99,7 +101,7 @@ impl Wire {
             .collect()
     }
 
-    fn reply(&mut self, call: u64, response: AppendEntriesResponse<TypeConfig>) {
+    fn reply(&mut self, call: u64, response: AppendResponse) {
         let (outbox, reply) = (&self.outbox, Reply::Append(response));
         self.executor
             .enter(|| outbox.borrow_mut().finish_call(call, Ok(reply)));
@@ -122,19 +124,19 @@ fn pending_requests_are_limited_and_results_keep_their_order() {
     let mut wire = Wire::carry(requests(40, 10));
     let calls = wire.sent();
     assert_eq!(calls.len(), REQUESTS_MAX);
-    wire.reply(calls[1], AppendEntriesResponse::Success);
+    wire.reply(calls[1], AppendResponse::Success);
     assert_eq!(
         wire.acknowledged(),
         [0_u64; 0],
         "the first has no result yet"
     );
-    wire.reply(calls[0], AppendEntriesResponse::Success);
+    wire.reply(calls[0], AppendResponse::Success);
     assert_eq!(wire.acknowledged(), [1, 2]);
     let more = wire.sent();
     assert_eq!(more.len(), 2, "there is room for two more");
     let mut open: VecDeque<u64> = calls[2..].iter().copied().chain(more).collect();
     while let Some(call) = open.pop_front() {
-        wire.reply(call, AppendEntriesResponse::Success);
+        wire.reply(call, AppendResponse::Success);
         open.extend(wire.sent());
     }
     assert!(wire.acknowledged().into_iter().eq(1..=40));
@@ -151,7 +153,7 @@ fn pending_bytes_are_limited() {
         3,
         "two megabytes, which the last request exceeds"
     );
-    wire.reply(calls[0], AppendEntriesResponse::Success);
+    wire.reply(calls[0], AppendResponse::Success);
     assert_eq!(wire.sent().len(), 1);
 }
 
@@ -159,8 +161,8 @@ fn pending_bytes_are_limited() {
 fn a_conflict_at_an_acknowledged_entry_is_a_network_error() {
     let mut wire = Wire::carry(requests(3, 10));
     let calls = wire.sent();
-    wire.reply(calls[1], AppendEntriesResponse::Conflict);
-    wire.reply(calls[0], AppendEntriesResponse::Success);
+    wire.reply(calls[1], AppendResponse::Conflict);
+    wire.reply(calls[0], AppendResponse::Success);
     let results = wire.results.borrow();
     assert!(matches!(results[0], Ok(Ok(_))));
     assert!(matches!(results[1], Err(RPCError::Network(_))));
@@ -172,9 +174,9 @@ fn a_conflict_at_an_acknowledged_entry_is_a_network_error() {
 fn a_conflict_at_the_first_request_is_reported() {
     let mut wire = Wire::carry(requests(3, 10));
     let calls = wire.sent();
-    wire.reply(calls[0], AppendEntriesResponse::Conflict);
+    wire.reply(calls[0], AppendResponse::Conflict);
     let results = wire.results.borrow();
-    let Ok(Err(StreamAppendError::Conflict(at))) = &results[0] else {
+    let Ok(Err(AppendError::Conflict { log_id: at, .. })) = &results[0] else {
         panic!("a conflict: {:?}", results[0]);
     };
     assert_eq!(at.index(), 0);
@@ -203,9 +205,9 @@ fn a_peer_without_a_reply_is_unreachable_after_the_timeout() {
 fn the_stream_ends_if_the_peer_needs_purged_entries() {
     let mut wire = Wire::carry(requests(40, 10));
     let calls = wire.sent();
-    wire.reply(calls[0], AppendEntriesResponse::Success);
+    wire.reply(calls[0], AppendResponse::Success);
     wire.retention.borrow_mut().release(10);
-    wire.reply(calls[1], AppendEntriesResponse::Success);
+    wire.reply(calls[1], AppendResponse::Success);
     let results = wire.results.borrow();
     assert!(matches!(
         results.last(),

@@ -15,7 +15,7 @@ use crate::storage::wal::{Replay, Replayed};
 fn entry(term: u64, index: u64) -> Record {
     Record::Entry {
         index,
-        payload: codec::encode(&blank_ent::<TypeConfig>(term, 1, index)),
+        payload: layout::encode(&blank_ent::<TypeConfig>(term, 1, index)),
     }
 }
 
@@ -31,12 +31,12 @@ fn replay(records: &[Record], checkpoint: u64) -> Replayed {
 fn recover(disk: &[Record], purged: LogId) -> RecoveredLog {
     let replayed = replay(disk, purged.index());
     let entries = replayed.entries.iter();
-    let position = |payload: &Vec<u8>| codec::decode(payload).expect("a position of this test");
+    let position = |payload: &Vec<u8>| layout::decode(payload).expect("a position of this test");
     RecoveredLog {
         committed: replayed.committed.as_ref().map(position),
         purged: Some(purged),
         entries: entries
-            .map(|(_, payload)| codec::decode(payload).expect("an entry of this test"))
+            .map(|(_, payload)| layout::decode(payload).expect("an entry of this test"))
             .collect(),
         ..RecoveredLog::default()
     }

@@ -7,8 +7,8 @@ use openraft::entry::RaftEntry;
 
 use super::{LogStorage, StoredEntry};
 use crate::raft::disk_op::{DiskOp, DiskReply, Read};
+use crate::raft::layout;
 use crate::raft::types::Entry;
-use crate::storage::codec;
 
 /// The entries of which only the ids are in memory. They are applied and durable.
 #[derive(Default)]
@@ -84,7 +84,7 @@ impl LogStorage {
     }
 
     /// Reads the entries whose ids are in `wanted`, or as many of the first ones as are intact. If there is none, openraft
-    /// 0.10.0-alpha.37 sends an empty append and asks again.
+    /// 0.10.2 sends an empty append and asks again.
     pub(super) async fn read_back(&self, wanted: Vec<Entry>) -> Vec<Entry> {
         let first = wanted[0].index();
         let read = Read::Entries(first..first + wanted.len() as u64);
@@ -96,7 +96,7 @@ impl LogStorage {
             return Vec::new();
         };
         let decode = |(payload, wanted): (Vec<u8>, Entry)| {
-            codec::decode::<Entry>(&payload)
+            layout::decode::<Entry>(&payload)
                 .ok()
                 .filter(|it| it.log_id == wanted.log_id)
         };

@@ -22,7 +22,7 @@ fn a_request_without_a_reply_times_out_and_is_removed() {
     let tell = Rc::clone(&ended);
     drop(executor.spawn(async move {
         let vote = VoteRequest::new(Vote::new(1, 1), None);
-        tell.set(link.call(Request::Vote(vote)).await.is_err());
+        tell.set(link.call(Request::Vote(vote.into())).await.is_err());
     }));
     executor.run_until_idle(Duration::ZERO);
     executor.run_until_idle(Duration::from_millis(999));

@@ -24,6 +24,10 @@ impl Mpsc for Channel {
     type Receiver<T: OptionalSend> = Receiver<T>;
     type WeakSender<T: OptionalSend> = WeakSender<T>;
 
+    fn buffer_size_range() -> std::ops::RangeInclusive<usize> {
+        1..=usize::MAX
+    }
+
     /// A channel for up to `buffer` messages, at least one.
     fn channel<T: OptionalSend>(buffer: usize) -> (Sender<T>, Receiver<T>) {
         assert!(buffer > 0, "a channel has room for at least one message");

@@ -37,6 +37,18 @@ impl openraft::rt::Instant for Instant {
     fn now() -> Self {
         super::with_current(|current| current.clock.now())
     }
+
+    fn checked_add(&self, duration: Duration) -> Option<Self> {
+        self.0
+            .checked_add(duration.as_nanos().try_into().ok()?)
+            .map(Self)
+    }
+
+    fn checked_sub(&self, duration: Duration) -> Option<Self> {
+        self.0
+            .checked_sub(duration.as_nanos().try_into().ok()?)
+            .map(Self)
+    }
 }
 
 impl Add<Duration> for Instant {

@@ -1,5 +1,5 @@
-//! Tests that pin the exact bytes of everything that is stored or sent. If a layout changed, for example with a new
-//! version of openraft, a member could no longer read its disk or talk to members of this release.
+//! Tests that pin the exact bytes of everything that is stored or sent. If a layout changed, a member could no
+//! longer read its disk or talk to members of release 0.2.0.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
@@ -7,7 +7,7 @@ use std::fmt::Write;
 use metastore_proto::etcdserverpb::PutRequest;
 use openraft::entry::RaftEntry;
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
+    AppendEntriesRequest, SnapshotResponse, TransferLeaderError, TransferLeaderRequest,
     VoteRequest, VoteResponse,
 };
 use openraft::vote::RaftLeaderId;
@@ -18,11 +18,12 @@ use super::*;
 use crate::api::command::{Command, Request as CommandRequest};
 use crate::api::error::RequestError;
 use crate::api::membership::MembershipChange;
+use crate::raft::layout::Layout;
 use crate::raft::message::{Forwarded, ForwardedResult};
 use crate::raft::network::Reply;
 use crate::raft::snapshot_send::Chunk;
 use crate::raft::state_machine::StateDigest;
-use crate::raft::types::{Entry, LogId, Peer, SnapshotMeta, Vote};
+use crate::raft::types::{AppendResponse, Entry, LogId, Peer, SnapshotMeta, Vote};
 
 fn hex(value: &impl Serialize) -> String {
     let bytes = codec::encode(value);
@@ -30,6 +31,10 @@ fn hex(value: &impl Serialize) -> String {
         write!(text, "{byte:02x}").expect("a String takes every write");
         text
     })
+}
+
+fn stored(value: &impl Layout) -> String {
+    hex(&value.fields())
 }
 
 fn log_id(term: u64, index: u64) -> LogId {
@@ -65,24 +70,24 @@ fn membership() -> Membership<u64, Peer> {
 
 #[test]
 fn layout_of_the_log_and_checkpoints() {
-    assert_eq!(hex(&Vote::new(5, 3)), "05010300");
-    assert_eq!(hex(&Vote::new_committed(5, 3)), "05010301");
-    assert_eq!(hex(&log_id(5, 9)), "0509");
-    assert_eq!(hex(&log_id(300, 70_000)), "fb2c01fc70110100");
+    assert_eq!(stored(&Vote::new(5, 3)), "05010300");
+    assert_eq!(stored(&Vote::new_committed(5, 3)), "05010301");
+    assert_eq!(stored(&log_id(5, 9)), "0509");
+    assert_eq!(stored(&log_id(300, 70_000)), "fb2c01fc70110100");
     let entry = |payload| Entry::new(log_id(5, 9), payload);
-    assert_eq!(hex(&entry(EntryPayload::Blank)), "050900");
+    assert_eq!(stored(&entry(EntryPayload::Blank)), "050900");
     assert_eq!(
-        hex(&entry(EntryPayload::Normal(put()))),
+        stored(&entry(EntryPayload::Normal(put()))),
         "0509010a0a080a016b1201761807"
     );
     let members = "01010102010109687474703a2f2f6d3101020109687474703a2f2f6d3200";
     let added_as_voter = entry(EntryPayload::Membership(membership()));
-    assert_eq!(hex(&added_as_voter), format!("050902{members}"));
+    assert_eq!(stored(&added_as_voter), format!("050902{members}"));
     let meta = SnapshotMeta {
         last_log_id: Some(log_id(5, 9)),
         last_membership: StoredMembership::new(Some(log_id(5, 8)), membership()),
     };
-    assert_eq!(hex(&meta), format!("010509010508{members}00"));
+    assert_eq!(stored(&meta), format!("010509010508{members}00"));
 }
 
 #[test]
@@ -102,9 +107,12 @@ fn layout_of_requests() {
         hex(&Request::AppendInOrder(append())),
         "01050103010105080105090000"
     );
-    let vote_request = || VoteRequest::new(Vote::new(6, 3), Some(log_id(5, 9)));
+    let vote_request = || VoteRequest::new(Vote::new(6, 3), Some(log_id(5, 9))).into();
     assert_eq!(hex(&Request::Vote(vote_request())), "020601030001050900");
     assert_eq!(hex(&Request::PreVote(vote_request())), "030601030001050900");
+    let mut transfer = VoteRequest::new(Vote::new(6, 3), None);
+    transfer.leadership_transfer_from = Some(vote);
+    assert_eq!(hex(&Request::Vote(transfer.into())), "02060103000001");
     let chunk = Chunk::new(vote, 1, 2, true, b"frame".as_slice().into());
     assert_eq!(hex(&Request::Chunk(chunk)), "0405010301010201056672616d65");
     let transfer = TransferLeaderRequest::new(vote, 2, Some(log_id(5, 9)));
@@ -125,20 +133,27 @@ fn layout_of_requests() {
 
 #[test]
 fn layout_of_replies() {
-    let (success, conflict) = (
-        AppendEntriesResponse::Success,
-        AppendEntriesResponse::Conflict,
-    );
+    let (success, conflict) = (AppendResponse::Success, AppendResponse::Conflict);
     assert_eq!(hex(&Reply::Append(success)), "0000");
     assert_eq!(hex(&Reply::Append(conflict)), "0002");
-    let part = AppendEntriesResponse::PartialSuccess(Some(log_id(5, 9)));
+    let part = AppendResponse::PartialSuccess(Some(log_id(5, 9)));
     assert_eq!(hex(&Reply::Append(part)), "0001010509");
-    let higher = AppendEntriesResponse::HigherVote(Vote::new(6, 3));
+    let higher = AppendResponse::HigherVote(Vote::new(6, 3));
     assert_eq!(hex(&Reply::Append(higher)), "000306010300");
     let granted = VoteResponse::new(Vote::new(6, 3), Some(log_id(5, 9)), true);
     assert_eq!(hex(&Reply::Vote(granted)), "010601030001010509");
     let installed = SnapshotResponse::new(Vote::new_committed(5, 3));
     assert_eq!(hex(&Reply::Snapshot(installed)), "0205010301");
+    assert_eq!(hex(&Reply::Transfer(Ok(()))), "0300");
+    let (expected, actual) = (Vote::new_committed(5, 3), Vote::new(6, 2));
+    let deposed = TransferLeaderError::VoteChanged { expected, actual };
+    assert_eq!(
+        hex(&Reply::Transfer(Err(deposed))),
+        "0301000501030106010200"
+    );
+    let (expected, actual) = (Some(log_id(5, 9)), None);
+    let behind = TransferLeaderError::LogNotFlushed { expected, actual };
+    assert_eq!(hex(&Reply::Transfer(Err(behind))), "03010101050900");
     assert_eq!(hex(&Reply::Acknowledged), "04");
     assert_eq!(hex(&Reply::Removed), "05");
     assert_eq!(hex(&Reply::Failed("no".into())), "06026e6f");

@@ -4,10 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use metastore_proto::etcdserverpb::PutRequest;
 use openraft::entry::RaftEntry;
-use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
-    VoteRequest, VoteResponse,
-};
+use openraft::raft::{AppendEntriesRequest, SnapshotResponse, TransferLeaderRequest, VoteResponse};
 use openraft::vote::RaftLeaderId;
 use openraft::{EntryPayload, Membership};
 use proptest::prelude::*;
@@ -21,7 +18,7 @@ use crate::raft::message::ForwardedResult;
 use crate::raft::network::Reply;
 use crate::raft::snapshot_send::Chunk;
 use crate::raft::state_machine::StateDigest;
-use crate::raft::types::{Entry, LogId, Peer, Vote};
+use crate::raft::types::{AppendResponse, Entry, LogId, Peer, Vote, VoteRequest};
 
 fn log_id(term: u64, index: u64) -> LogId {
     let leader = Vote::new_committed(term, 1).leader_id;
@@ -105,8 +102,11 @@ fn request() -> impl Strategy<Value = PeerMessage> {
     );
     let vote_request =
         (vote(), position(), any::<[bool; 2]>()).prop_map(|(vote, last, [transfer, pre])| {
-            let mut request = VoteRequest::new(vote, last);
-            request.leadership_transfer = transfer;
+            let request = VoteRequest {
+                vote,
+                last_log_id: last,
+                is_transfer: transfer,
+            };
             match pre {
                 true => request_message(Request::PreVote(request)),
                 false => request_message(Request::Vote(request)),
@@ -151,14 +151,10 @@ fn reply_message(reply: Reply) -> PeerMessage {
 
 fn reply() -> impl Strategy<Value = PeerMessage> {
     prop_oneof![
-        Just(reply_message(Reply::Append(AppendEntriesResponse::Success))),
-        Just(reply_message(Reply::Append(
-            AppendEntriesResponse::Conflict
-        ))),
-        position()
-            .prop_map(|at| reply_message(Reply::Append(AppendEntriesResponse::PartialSuccess(at)))),
-        vote()
-            .prop_map(|vote| reply_message(Reply::Append(AppendEntriesResponse::HigherVote(vote)))),
+        Just(reply_message(Reply::Append(AppendResponse::Success))),
+        Just(reply_message(Reply::Append(AppendResponse::Conflict))),
+        position().prop_map(|at| reply_message(Reply::Append(AppendResponse::PartialSuccess(at)))),
+        vote().prop_map(|vote| reply_message(Reply::Append(AppendResponse::HigherVote(vote)))),
         (vote(), position(), any::<bool>()).prop_map(|(vote, last, granted)| reply_message(
             Reply::Vote(VoteResponse::new(vote, last, granted))
         )),

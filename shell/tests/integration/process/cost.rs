@@ -12,8 +12,9 @@ use metastore_test_support::raw_client::{RawCall, RawClient};
 use metastore_test_support::server_process::{ServerProcess, program_under_test, run_to_exit};
 
 /// Instructions and allocations of a put, and of a get. A change that is worth its cost records the new figures.
-/// They are those of the debug build, which the other tests need anyway.
-const RECORDED: [[f64; 2]; 2] = [[1_312_000.0, 81.6], [283_000.0, 16.2]];
+/// They are those of the debug build, which the other tests need anyway. In it, about a third of a put goes to openraft's
+/// checks of its own state at each read.
+const RECORDED: [[f64; 2]; 2] = [[1_560_000.0, 82.6], [286_000.0, 16.5]];
 
 /// A count that falls fails, too: it could otherwise grow back unnoticed.
 const TOLERATED: std::ops::Range<f64> = 0.9..1.05;

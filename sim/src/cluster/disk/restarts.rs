@@ -6,8 +6,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use metastore_core::raft::layout;
 use metastore_core::raft::types::Vote;
-use metastore_core::storage::codec;
 use metastore_core::storage::wal::Record;
 use metastore_disk::checkpoint_file::{Checkpoints, Pace};
 use metastore_disk::data_dir::SNAP_DIR;
@@ -111,7 +111,7 @@ fn replace_checkpoints(disk: &mut Disk, rng: &mut Rng) -> Result<(), String> {
 pub(super) fn begin_batch(disk: &mut Disk, term: u64) {
     let copies_max = [1, 20, 120][(term % 3) as usize];
     let votes =
-        vec![Record::Vote(codec::encode(&Vote::new(term, 1))); 1 + disk.rng.index(copies_max)];
+        vec![Record::Vote(layout::encode(&Vote::new(term, 1))); 1 + disk.rng.index(copies_max)];
     disk.write(Duration::ZERO, term, votes, true);
     disk.begin_commit();
 }

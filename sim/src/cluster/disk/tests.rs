@@ -5,8 +5,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use metastore_core::raft::layout;
 use metastore_core::raft::types::Vote;
-use metastore_core::storage::codec;
 use metastore_core::storage::wal::Record;
 use metastore_disk::data_dir::DataDir;
 use metastore_disk::files::{Files, write_atomically};
@@ -184,7 +184,7 @@ fn a_new_checkpoint_replaces_a_damaged_one() {
 /// segment had an end and the power failed, the log was refused.
 #[test]
 fn a_torn_tail_whose_removal_was_not_synced_does_not_come_back() {
-    let vote = Record::Vote(codec::encode(&Vote::new(1, 1)));
+    let vote = Record::Vote(layout::encode(&Vote::new(1, 1)));
     let votes = |bytes: usize| vec![vote.clone(); bytes / vote.encoded_len()];
     for seed in 0..3000 {
         let mut disk = Disk::new(1, 4096, Rng::new(seed, "disk"));
