@@ -63,6 +63,14 @@ fn yields_to(cluster: &mut Cluster, answer: &Answer) -> bool {
     member.published().has_yielded
 }
 
+/// Gives member 1 this answer to its first round, and returns its outputs.
+fn outputs_after(cluster: &mut Cluster, url: String, answer: Answer) -> Vec<Output> {
+    let (round, answer) = (1, Some(answer.into()));
+    let member = cluster.members.get_mut(&1).expect("it runs");
+    member.handle(cluster.now, Input::Answer { round, url, answer });
+    std::iter::from_fn(|| member.poll_output()).collect()
+}
+
 #[test]
 fn a_member_yields_only_to_a_claim_that_lasts() {
     for rival_yields in [false, true] {
@@ -109,21 +117,10 @@ fn a_forced_member_reports_one_that_it_has_left_on_release_0_2_0() {
             panic!("a member answers")
         };
         described.members = [(known_id, left.peer_urls.clone())].into();
-        let (url, answer) = (left.peer_urls[0].clone(), Some(answer.into()));
-        let member = cluster.members.get_mut(&1).expect("it runs");
-        member.handle(
-            cluster.now,
-            Input::Answer {
-                round: 1,
-                url,
-                answer,
-            },
-        );
+        let url = left.peer_urls[0].clone();
+        let outputs = outputs_after(&mut cluster, url, answer);
         let reports = |it| matches!(it, Output::Findings(it) if !it.unyielding.is_empty());
-        assert_eq!(
-            std::iter::from_fn(|| member.poll_output()).any(reports),
-            is_reported
-        );
+        assert_eq!(outputs.into_iter().any(reports), is_reported);
     }
 }
 
@@ -154,19 +151,12 @@ fn a_removal_by_release_0_2_0_is_believed_only_if_it_cannot_be_a_force() {
         };
         let response = JoinResponse::Member(described, Verdict::Removed);
         let details = Details::default();
-        let answer = Some(Answer { response, details }.into());
-        let member = cluster.members.get_mut(&1).expect("it runs");
-        member.handle(
-            cluster.now,
-            Input::Answer {
-                round: 1,
-                url,
-                answer,
-            },
-        );
-        let mut outputs = std::iter::from_fn(|| member.poll_output());
+        let answer = Answer { response, details };
+        let outputs = outputs_after(&mut cluster, url, answer);
         assert_eq!(
-            outputs.any(|it| matches!(it, Output::Retired { .. })),
+            outputs
+                .iter()
+                .any(|it| matches!(it, Output::Retired { .. })),
             retires
         );
     }
