@@ -19,7 +19,7 @@ jobs:
       - uses: actions/checkout@v5
       - uses: actions/setup-go@v6
         with:
-          go-version-file: .ci/etcd/go.mod
+          go-version-file: tools/etcd/go.mod
           cache: false
       - if: runner.os == 'Linux'
         run: cargo x package

@@ -82,6 +82,16 @@ groups:
         for: 0m
         labels: {severity: critical}
         annotations: {summary: "{{ $labels.instance }} waits for a disk that hangs. See docs/operating/slow-disks.md."}
+      - alert: MetaStoreMemberInTrouble
+        expr: metastore_has_trouble == 1
+        for: 0m
+        labels: {severity: critical}
+        annotations: {summary: "{{ $labels.instance }} has a disk that is full, fails or has lost files, or too little memory. See docs/operating/member-trouble.md."}
+      - alert: MetaStoreCheckpointsFail
+        expr: increase(metastore_checkpoint_failures_total[5m]) > 0
+        for: 0m
+        labels: {severity: warning}
+        annotations: {summary: "{{ $labels.instance }} cannot write its checkpoints. Its log says why."}
       - alert: MetaStorePrefixNearlyFull
         expr: metastore_prefix_used_bytes / metastore_prefix_quota_bytes > 0.85
         for: 1m

@@ -13,4 +13,5 @@ pub mod membership;
 pub mod request;
 pub mod response;
 pub mod standing;
+pub mod trouble;
 pub mod validate;

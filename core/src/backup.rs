@@ -24,7 +24,7 @@ pub use writer::{Bookmark, Clocks, MemberState, NewSeries, Plan, Policy, Step, W
 use crate::etcd_snapshot::Contents;
 use crate::state::StateView;
 
-/// A point in the history of a cluster. For a legacy file, only the revision and the checksum are set; the rest is 0.
+/// A point in the history of a cluster.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, prost::Message)]
 pub struct Position {
     /// The index of the last applied entry of the raft log. Unlike the revision, it also advances with changes to users
@@ -59,7 +59,7 @@ impl Position {
     }
 }
 
-/// In older cluster versions the digest counts the changes of users and roles, but does not cover what they were.
+/// The digest of the state counts the changes of users and roles, but does not cover what they were.
 fn digest_of(state: &StateView) -> u32 {
     let auth = prost::Message::encode_to_vec(&state.auth.encode().unwrap_or_default());
     let quotas = prost::Message::encode_to_vec(&*state.quotas);
@@ -69,7 +69,7 @@ fn digest_of(state: &StateView) -> u32 {
 /// The information in the name of a backup file. Files of one folder sort in the order in which they were written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct BackupFile {
-    /// The file's number in its series, starting at 1. 0 for a legacy file.
+    /// The file's number in its series, starting at 1.
     pub number: u64,
     /// When the state was taken, in milliseconds since the Unix epoch by the member's clock, which may be wrong. The
     /// file contains no later writes.
@@ -84,11 +84,6 @@ impl BackupFile {
     /// Whether it can be restored without another file.
     pub fn is_snapshot(&self) -> bool {
         self.contents == Contents::Snapshot
-    }
-
-    /// Whether the file was written by a release without series and markers. Such files are ordered by time.
-    pub fn is_legacy(&self) -> bool {
-        self.number == 0
     }
 }
 
@@ -116,17 +111,12 @@ pub struct SeriesId {
     /// A random number.
     #[prost(fixed64, tag = "1")]
     pub random: u64,
-    /// The revision and checksum of the member's newest legacy file, if the member still had those records when it
-    /// started the series. This lets a restore prefer the series, but is too weak a link to build on legacy files or to
-    /// delete them.
-    #[prost(message, optional, tag = "2")]
-    pub after_legacy: Option<Position>,
 }
 
 /// The backups among the objects of one folder that count, oldest first.
 fn verified(objects: &[Object]) -> Vec<BackupFile> {
     let all: BTreeSet<&Object> = objects.iter().collect();
-    let counts = |file: &BackupFile| file.is_legacy() || all.contains(&Object::Marker(*file));
+    let counts = |file: &BackupFile| all.contains(&Object::Marker(*file));
     all.iter()
         .filter_map(|object| match object {
             Object::Data(file) if counts(file) => Some(*file),
@@ -140,5 +130,5 @@ fn verified(objects: &[Object]) -> Vec<BackupFile> {
 fn first_conflict(files: &[BackupFile]) -> Option<usize> {
     files
         .windows(2)
-        .position(|pair| pair[0].number == pair[1].number && !pair[0].is_legacy())
+        .position(|pair| pair[0].number == pair[1].number)
 }

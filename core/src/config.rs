@@ -1,4 +1,4 @@
-//! The configuration of a member. It does not change while the member runs.
+//! The configuration of a member. Only its attributes and its shares of the memory change while the member runs.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -19,7 +19,7 @@ pub struct MemberConfig {
     /// The highest cluster version that this member supports. This is [`crate::state::cluster::VERSION`], unless the
     /// simulator is emulating an older release.
     pub version: u32,
-    /// The id of this member's data directory. If it is 0, the member does not check the ids of its peers either.
+    /// The id of this member's data directory. It is never 0.
     pub directory_id: u64,
     /// What this member publishes about itself once it has a leader. `None` to publish nothing.
     pub attributes: Option<MemberAttributes>,
@@ -70,6 +70,53 @@ pub struct MemberConfig {
     pub incarnation: u32,
 }
 
+/// The parts of a [`MemberConfig`] that follow the memory limit.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MemoryShares {
+    /// See [`MemberAttributes::memory_quota_bytes`].
+    pub quota_bytes: u64,
+    /// See [`ValueConfig::budget_bytes`].
+    pub value_bytes: u64,
+    /// See [`ValueConfig::slack_bytes`].
+    pub slack_bytes: u64,
+    /// See [`MemberConfig::checkpoint_wal_bytes`].
+    pub wal_bytes: u64,
+    /// See [`MemberLimits::log_bytes_held_max`].
+    pub log_bytes: usize,
+}
+
+impl MemoryShares {
+    /// Whether a store has so many values in memory that it must not take more.
+    pub(crate) fn is_exceeded_by(&self, store: &Store) -> bool {
+        store.resident_value_bytes() > self.value_bytes.saturating_add(self.slack_bytes)
+    }
+}
+
+impl MemberConfig {
+    /// The present shares of the memory.
+    pub fn memory(&self) -> MemoryShares {
+        let attributes = self.attributes.as_ref();
+        MemoryShares {
+            quota_bytes: attributes.map_or(0, |it| it.memory_quota_bytes),
+            value_bytes: self.values.budget_bytes,
+            slack_bytes: self.values.slack_bytes,
+            wal_bytes: self.checkpoint_wal_bytes,
+            log_bytes: self.limits.log_bytes_held_max,
+        }
+    }
+
+    /// Replaces them.
+    pub fn set_memory(&mut self, shares: MemoryShares) {
+        if let Some(attributes) = &mut self.attributes {
+            attributes.memory_quota_bytes = shares.quota_bytes;
+        }
+        self.values.budget_bytes = shares.value_bytes;
+        self.values.slack_bytes = shares.slack_bytes;
+        self.checkpoint_wal_bytes = shares.wal_bytes;
+        self.limits.log_bytes_held_max = shares.log_bytes;
+    }
+}
+
 #[cfg(test)]
 impl MemberConfig {
     /// A test configuration with typical timeouts and limits, and without any other members.
@@ -77,7 +124,7 @@ impl MemberConfig {
         Self {
             id,
             version: crate::state::cluster::VERSION,
-            directory_id: 0,
+            directory_id: id,
             attributes: None,
             initial_members: BTreeMap::new(),
             known_members: BTreeMap::new(),
@@ -114,8 +161,11 @@ pub struct SurveyConfig {
     pub cluster_id: u64,
     /// The peer URLs that it advertises.
     pub peer_urls: Vec<String>,
-    /// The last [`Output::Yielded`](crate::member::Output::Yielded) on this data directory, unless it has been forced since.
+    /// The last [`Stop::Yielded`](crate::member::Stop::Yielded) on this data directory, unless it has been forced since.
     pub yielded: Option<Yielded>,
+    /// Whether its WAL has a directory of its own. No process starts with only one of the two, so it cannot replace itself
+    /// after losing one.
+    pub has_wal_dir: bool,
     /// Whether this process was started with `--force-new-cluster`, whether or not that took effect.
     pub has_force_flag: bool,
 }
@@ -159,11 +209,6 @@ impl ValueConfig {
             is_urgent: true,
             repaired: Vec::new(),
         }
-    }
-
-    /// Whether a store has so many values in memory that it must not take more.
-    pub(crate) fn is_exceeded_by(&self, store: &Store) -> bool {
-        store.resident_value_bytes() > self.budget_bytes.saturating_add(self.slack_bytes)
     }
 }
 

@@ -1,19 +1,19 @@
 //! The entry point of the core: [`Member`], one cluster member as a sans-IO state machine.
+//!
+//! Each input goes to the protocol that it concerns, and is followed by a step of up to three rounds. In the first half of a
+//! round raft runs, and the new state is published (`run_raft`). In the second half the protocols react to that state
+//! (`poll_protocols`).
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
-use std::sync::Arc;
 use std::time::Duration;
 
-use self::election_timer::ElectionTimer;
-use self::eviction::Eviction;
-use self::value_repair::ValueRepair;
 use crate::api::command::Request;
 use crate::api::response::CommandResponse;
 use crate::config::MemberConfig;
 use crate::raft::disk_op::DiskReply;
-use crate::raft::log_compaction::{CompactionStatus, LogCompaction};
+use crate::raft::log_compaction::LogCompaction;
 use crate::raft::log_storage::LogStorage;
 use crate::raft::metrics::{self, RaftStatus};
 use crate::raft::network::Network;
@@ -27,83 +27,39 @@ use crate::state::StateView;
 use crate::state::activity::Activity;
 use crate::state::checkpoint::BadMetadata;
 use crate::state::published::Published;
-use crate::storage::directories::Directories;
 
-pub mod admission;
-mod attributes;
-mod auto_compaction;
-mod background_compaction;
-mod bootstrap;
-mod check_quorum;
-mod checkpoints;
+mod cluster;
 mod context;
-mod copy_check;
-mod corruption_check;
-mod divergence;
-mod election_timer;
-mod eviction;
 mod input;
 mod input_batch;
 mod inspect;
 mod kept;
-mod leader_transfer;
-mod learner_promotion;
-mod lease_requests;
-mod lessor;
-mod lock_keys;
-mod member_discovery;
-mod membership_change;
-pub mod membership_rules;
 mod messages;
 mod output;
-mod peer_directories;
-mod pending_proposals;
-mod proposals;
 mod publish;
-mod read_index;
-mod reconciler;
-mod request_numbers;
 mod requests;
-mod snapshot_check;
-mod snapshot_install;
 mod stopping;
-mod survey;
+mod storage;
 mod timers;
-mod value_repair;
-mod wal_stall;
 
+pub use cluster::peer_directories::DirectoryCheck;
 pub use input::{Input, Recovered};
 pub use input_batch::InputBatch;
 pub use kept::Kept;
-pub use output::Output;
-pub use peer_directories::{DirectoryCheck, DirectoryError};
+pub use output::{Output, Report, Stop};
+pub use requests::{admission, membership_rules};
 pub use timers::Timer;
 
-use attributes::AttributePublisher;
-use auto_compaction::AutoCompactor;
-use background_compaction::BackgroundCompaction;
-use bootstrap::start_raft;
-use check_quorum::CheckQuorum;
-use checkpoints::Checkpoints;
+use cluster::ClusterProtocols;
+use cluster::bootstrap::start_raft;
 use context::Context;
-use copy_check::CopyCheck;
-use corruption_check::CorruptionCheck;
-use leader_transfer::LeaderTransfer;
-use learner_promotion::LearnerPromotion;
-use lease_requests::LeaseRequests;
-use lock_keys::LockKeys;
-use member_discovery::MemberDiscovery;
-use membership_change::MembershipChanges;
-use peer_directories::PeerDirectories;
-use pending_proposals::Proposer;
-use proposals::{FinishedProposal, Proposals};
-use read_index::ReadIndex;
-use reconciler::Reconciler;
-use request_numbers::RequestNumbers;
-use snapshot_check::SnapshotCheck;
-use snapshot_install::SnapshotInstall;
-use survey::Survey;
-use wal_stall::WalStall;
+use requests::RequestProtocols;
+use requests::pending_proposals::Proposer;
+use requests::proposals::FinishedProposal;
+use requests::request_numbers::RequestNumbers;
+use storage::StorageProtocols;
+use storage::checkpoints::Checkpoints;
+use storage::value_repair::ValueRepair;
 
 /// A cluster member: raft, the replicated state and the pending client requests, without any IO.
 ///
@@ -120,34 +76,9 @@ pub struct Member {
     cx: Context,
     /// This member was removed, has yielded, or its history diverged. It takes no part any more.
     is_stopped: bool,
-    // Requests of clients.
-    proposals: Proposals,
-    read_index: ReadIndex,
-    lease_requests: LeaseRequests,
-    lock_keys: LockKeys,
-    membership_changes: MembershipChanges,
-    leader_transfer: LeaderTransfer,
-    // The cluster.
-    attributes: AttributePublisher,
-    learner_promotion: LearnerPromotion,
-    reconciler: Reconciler,
-    check_quorum: CheckQuorum,
-    election_timer: ElectionTimer,
-    member_discovery: MemberDiscovery,
-    survey: Survey,
-    peer_directories: PeerDirectories,
-    corruption_check: CorruptionCheck,
-    copy_check: CopyCheck,
-    snapshot_check: SnapshotCheck,
-    // The state and the log.
-    auto_compactor: AutoCompactor,
-    background_compaction: BackgroundCompaction,
-    checkpoints: Checkpoints,
-    eviction: Eviction,
-    value_repair: ValueRepair,
-    log_compaction: LogCompaction,
-    wal_stall: WalStall,
-    snapshot_install: SnapshotInstall,
+    requests: RequestProtocols,
+    cluster: ClusterProtocols,
+    storage: StorageProtocols,
 }
 
 /// Rounds per step. Work left after the last round sets a timeout of zero.
@@ -181,7 +112,7 @@ impl Member {
         let proposer = proposer::ProposalQueue::default();
         executor.enter(|| proposer.run(&executor, raft.clone(), Rc::clone(&outbox)));
         let view = state_machine.borrow().state.view();
-        let cx = Context {
+        let mut cx = Context {
             id: settings.id,
             now,
             published: Published::at_start(view.kv, view.bytes_in_use),
@@ -197,60 +128,18 @@ impl Member {
             outputs: VecDeque::new(),
             config: settings,
         };
-        Ok(Self::start(
-            cx,
-            recovered.directories,
-            checkpoints,
-            log_compaction,
-            value_repair,
-        ))
-    }
-
-    /// Creates the remaining protocols, and takes the first step.
-    fn start(
-        mut cx: Context,
-        directories: Directories,
-        checkpoints: Checkpoints,
-        log_compaction: LogCompaction,
-        value_repair: ValueRepair,
-    ) -> Self {
-        let removed = Arc::clone(cx.state_machine.borrow().state.removed());
-        let peer_directories = PeerDirectories::new(&mut cx, directories);
-        let config = &cx.config;
         let mut member = Self {
             is_stopped: false,
-            proposals: Proposals::new(config.incarnation),
-            read_index: ReadIndex::new(config.incarnation),
-            lease_requests: LeaseRequests::new(config),
-            lock_keys: LockKeys::default(),
-            membership_changes: MembershipChanges::default(),
-            leader_transfer: LeaderTransfer::default(),
-            attributes: AttributePublisher::default(),
-            learner_promotion: LearnerPromotion::default(),
-            reconciler: Reconciler::default(),
-            check_quorum: CheckQuorum::default(),
-            election_timer: ElectionTimer::new(&cx),
-            member_discovery: MemberDiscovery::new(&cx, &removed),
-            survey: Survey::new(&cx),
-            peer_directories,
-            corruption_check: CorruptionCheck::default(),
-            copy_check: CopyCheck::default(),
-            snapshot_check: SnapshotCheck::default(),
-            auto_compactor: AutoCompactor::new(config.auto_compaction, cx.now),
-            background_compaction: BackgroundCompaction::new(&cx),
-            checkpoints,
-            eviction: Eviction::default(),
-            value_repair,
-            log_compaction,
-            wal_stall: WalStall::new(config),
-            snapshot_install: SnapshotInstall::new(&cx),
+            requests: RequestProtocols::new(&cx.config),
+            cluster: ClusterProtocols::new(&mut cx, recovered.directories),
+            storage: StorageProtocols::new(&cx, checkpoints, log_compaction, value_repair),
             cx,
         };
         if !member.stay_withdrawn() {
             member.bootstrap();
         }
         member.step();
-        member
+        Ok(member)
     }
 
     /// Handles one input at the time `now`, which counts from an origin of the caller's choice.
@@ -264,7 +153,7 @@ impl Member {
         cx.outbox.borrow_mut().now = now;
         match input {
             Input::Requests(requests) => self.handle_requests(requests),
-            _ if self.is_stopped && !self.survey.has_yielded() => {}
+            _ if self.is_stopped && !self.cluster.survey.has_yielded() => {}
             Input::Question(question) => self.handle_question(*question),
             Input::Answer { round, url, answer } => self.handle_answer((round, url), answer),
             Input::MemberList(list) => cx
@@ -274,7 +163,7 @@ impl Member {
                 .for_each(|it| it.member_list.clone_from(&list)),
             _ if self.is_stopped => {}
             Input::Tick => {}
-            Input::StepEnded => self.wal_stall.handle_step_ended(before, now),
+            Input::StepEnded => self.storage.wal_stall.handle_step_ended(before, now),
             Input::Peer {
                 from,
                 directory,
@@ -288,7 +177,7 @@ impl Member {
             Input::PeerUnreachable { message, reason } => self.handle_unreachable(message, reason),
             Input::PeerProgress(peer) => cx.update_link(peer, |it| it.progressed_at = now),
             Input::Written { up_to, result } => {
-                self.wal_stall.handle_synced(up_to);
+                self.storage.wal_stall.handle_synced(up_to);
                 let confirm = || cx.outbox.borrow_mut().confirm_writes(up_to, &result);
                 cx.executor.enter(confirm);
                 if result.is_ok() {
@@ -299,17 +188,18 @@ impl Member {
                 index,
                 result,
                 files,
-            } => self.checkpoints.handle_result(cx, index, result, files),
+            } => self
+                .storage
+                .checkpoints
+                .handle_result(cx, index, result, files),
             Input::DiskReply(call, reply) => self.handle_disk_reply(call, reply),
-            Input::Damaged(record) => self.value_repair.handle_damage(record),
-            Input::BackendQuota(bytes) => cx
-                .config
-                .attributes
-                .iter_mut()
-                .for_each(|it| it.backend_quota_bytes = bytes),
-            Input::LogRoom(bytes) => self.log_compaction.set_room(bytes),
-            Input::BrokenFile => self.checkpoints.handle_broken_file(),
-            Input::LockCallEnded { call, end } => self.lock_keys.handle_end(cx, call, end),
+            Input::Damaged(record) => self.storage.value_repair.handle_damage(record),
+            Input::DiskRoom(room) => self.cluster.drop_out.handle_room(room),
+            Input::DiskFault(fault) => self.cluster.drop_out.handle_fault(fault),
+            Input::Memory(shares) => self.handle_memory(shares),
+            Input::LogRoom(bytes) => self.storage.log_compaction.set_room(bytes),
+            Input::BrokenFile => self.storage.checkpoints.handle_broken_file(),
+            Input::LockCallEnded { call, end } => self.requests.lock_keys.handle_end(cx, call, end),
         }
         self.step();
     }
@@ -369,16 +259,17 @@ impl Member {
                 break;
             }
         }
-        self.snapshot_install.poll(&self.cx);
-        self.checkpoints.poll(&mut self.cx);
-        let is_freeing = self.checkpoints.is_running() || self.background_compaction.is_running();
-        self.eviction.resume_apply(&self.cx, is_freeing);
+        self.storage.snapshot_install.poll(&self.cx);
+        self.storage.checkpoints.poll(&mut self.cx);
+        let is_freeing = self.storage.checkpoints.is_running()
+            || self.storage.background_compaction.is_running();
+        self.storage.eviction.resume_apply(&self.cx, is_freeing);
     }
 
     fn handle_disk_reply(&mut self, call: u64, reply: DiskReply) {
         if let DiskReply::Values(records) = &reply {
             let damaged = records.iter().filter(|it| it.is_evicted());
-            damaged.for_each(|it| self.value_repair.handle_damage(it.clone()));
+            damaged.for_each(|it| self.storage.value_repair.handle_damage(it.clone()));
         }
         let cx = &self.cx;
         cx.executor
@@ -388,30 +279,31 @@ impl Member {
     /// The first half of a round: hands raft what waits for it, lets it run, publishes the new state and answers proposals and
     /// reads.
     fn run_raft(&mut self) {
-        self.proposals.send_queued(&mut self.cx);
-        let is_blocked = self.wal_stall.blocks_raft(self.cx.now);
-        self.check_quorum.poll(&self.cx, is_blocked);
-        let forward = |cx: &mut Context, request| self.lease_requests.forward(cx, request);
-        self.read_index.start(&mut self.cx, forward);
+        self.requests.proposals.send_queued(&mut self.cx);
+        let is_blocked = self.storage.wal_stall.blocks_raft(self.cx.now);
+        self.cluster.check_quorum.poll(&self.cx, is_blocked);
+        let forward = |cx: &mut Context, request| self.requests.lease_requests.forward(cx, request);
+        self.requests.read_index.start(&mut self.cx, forward);
         // This comes before raft applies anything. Compacted revisions stay until a view with the new compact revision is
         // published, so that a watcher that has everything up to the view before finds what follows.
-        self.background_compaction.poll(&mut self.cx);
+        self.storage.background_compaction.poll(&mut self.cx);
         self.cx.executor.run_until_idle(self.cx.now);
-        let finished = self.proposals.take_raft_results(&mut self.cx);
+        let finished = self.requests.proposals.take_raft_results(&mut self.cx);
         self.flush_outbox();
-        self.eviction.poll(&self.cx);
+        self.storage.eviction.poll(&self.cx);
         self.handle_raft_status();
         self.poll_peer_directories();
         self.respond_to_proposals(finished);
-        self.proposals.poll(&mut self.cx);
-        let confirmed = self.read_index.poll(&mut self.cx);
+        self.requests.proposals.poll(&mut self.cx);
+        let confirmed = self.requests.read_index.poll(&mut self.cx);
         self.reject_stalled_reads();
-        self.lease_requests.handle_confirmed(confirmed);
-        let timeout_error = self.check_quorum.timeout_error(&self.cx);
-        let contact_since = self.check_quorum.contact_since();
-        self.proposals
+        self.requests.lease_requests.handle_confirmed(confirmed);
+        let timeout_error = self.cluster.check_quorum.timeout_error(&self.cx);
+        let contact_since = self.cluster.check_quorum.contact_since();
+        self.requests
+            .proposals
             .expire(&mut self.cx, contact_since, &timeout_error);
-        self.proposals.send_results(&mut self.cx);
+        self.requests.proposals.send_results(&mut self.cx);
         self.handle_internal_results();
     }
 
@@ -424,11 +316,12 @@ impl Member {
                     proposer: Proposer::Client(token),
                     result: Ok(response @ CommandResponse::Compact { physical: true, .. }),
                     ..
-                } if self.background_compaction.is_running() => {
-                    self.background_compaction
+                } if self.storage.background_compaction.is_running() => {
+                    self.storage
+                        .background_compaction
                         .respond_when_done(token, response);
                 }
-                finished => self.proposals.respond(&mut self.cx, finished),
+                finished => self.requests.proposals.respond(&mut self.cx, finished),
             }
         }
     }
@@ -437,15 +330,25 @@ impl Member {
     fn handle_internal_results(&mut self) {
         for FinishedProposal {
             proposer, result, ..
-        } in self.proposals.take_internal_results()
+        } in self.requests.proposals.take_internal_results()
         {
             match proposer {
                 Proposer::Lessor(proposal) => self
+                    .requests
                     .lease_requests
                     .handle_proposal_result(proposal, result.err()),
-                Proposer::AutoCompaction => self.auto_compactor.handle_result(&self.cx, &result),
-                Proposer::Attributes => self.attributes.handle_result(&self.cx, result.is_ok()),
-                Proposer::CopyCheck => self.copy_check.handle_result(&self.cx, result.is_ok()),
+                Proposer::AutoCompaction => {
+                    self.storage.auto_compactor.handle_result(&self.cx, &result)
+                }
+                Proposer::Attributes => self
+                    .cluster
+                    .attributes
+                    .handle_result(&self.cx, result.is_ok()),
+                Proposer::CopyCheck => self
+                    .cluster
+                    .copy_check
+                    .handle_result(&self.cx, result.is_ok()),
+                Proposer::Absences => self.cluster.absences.handle_result(),
                 Proposer::Survey => {}
                 Proposer::LockKeys(proposal) => self.handle_lock_result(*proposal, result),
                 Proposer::Client(_) | Proposer::Remote { .. } => {
@@ -462,12 +365,14 @@ impl Member {
             let applied = &self.cx.state_machine.borrow().membership;
             RaftStatus::at(&self.cx.raft, applied, self.cx.now, active)
         };
-        let leader = self.check_quorum.update(&self.cx, &status);
-        let leader = leader.filter(|_| !self.wal_stall.blocks_raft(self.cx.now));
-        self.wal_stall
+        let leader = self.cluster.check_quorum.update(&self.cx, &status);
+        let leader = leader.filter(|_| !self.storage.wal_stall.blocks_raft(self.cx.now));
+        self.storage
+            .wal_stall
             .handle_committed(self.cx.now, status.committed);
         self.compact_log(&status);
-        self.background_compaction.handle_applied(&self.cx);
+        self.storage.background_compaction.handle_applied(&self.cx);
+        self.find_trouble();
         self.publish(&status, leader);
         self.cx.update_led_terms();
         self.cx.forget_removed_senders(status.leader);
@@ -478,115 +383,123 @@ impl Member {
         self.poll_survey();
         let mut has_work = self.poll_lease_requests();
         has_work |= self.poll_auto_compaction();
-        while let Some(cleanup) = self.lock_keys.poll(&self.cx) {
+        while let Some(cleanup) = self.requests.lock_keys.poll(&self.cx) {
             self.propose_for_lock(cleanup);
         }
-        let timeout_error = self.check_quorum.timeout_error(&self.cx);
-        has_work |= self.membership_changes.poll(&mut self.cx, &timeout_error);
-        for id in self.learner_promotion.poll(&self.cx) {
-            has_work |= self.membership_changes.promote_learner(&self.cx, id);
+        let timeout_error = self.cluster.check_quorum.timeout_error(&self.cx);
+        has_work |= self
+            .requests
+            .membership_changes
+            .poll(&mut self.cx, &timeout_error);
+        for id in self.cluster.learner_promotion.poll(&self.cx) {
+            if self
+                .requests
+                .membership_changes
+                .promote_learner(&self.cx, id)
+            {
+                self.cluster.reconciler.handle_promotion();
+                has_work = true;
+            }
         }
-        if let Some(change) = self.reconciler.poll(&self.cx) {
-            has_work |= self.membership_changes.reconcile(&self.cx, change);
+        if let Some(change) = self.cluster.reconciler.poll(&self.cx) {
+            has_work |= self.requests.membership_changes.reconcile(&self.cx, change);
         }
-        match self.value_repair.poll(&mut self.cx) {
+        match self.storage.value_repair.poll(&mut self.cx) {
             Ok(has_more) => has_work |= has_more,
-            Err(last) => self.stop(*last),
+            Err(last) => self.stop(last),
         }
-        has_work |= self.poll_leader_transfer();
+        has_work |= self.poll_leader_transfer() || self.poll_drop_out();
         let is_raft_leader = metrics::leads(&self.cx.raft);
         let (comparisons, is_corrupt) = (
-            self.corruption_check.comparisons(),
-            self.corruption_check.is_corrupt(),
+            self.cluster.corruption_check.comparisons(),
+            self.cluster.corruption_check.is_corrupt(),
         );
         if self
+            .cluster
             .snapshot_check
             .poll(&mut self.cx, comparisons, is_corrupt)
         {
-            self.corruption_check.check_soon(&self.cx);
+            self.cluster.corruption_check.check_soon(&self.cx);
         }
-        has_work |= self.corruption_check.poll(&self.cx, is_raft_leader);
+        has_work |= self.cluster.corruption_check.poll(&self.cx, is_raft_leader);
         self.poll_own_facts();
         self.report_corruption();
         self.check_leader_hash();
-        let is_busy = is_raft_leader || self.is_stopped || self.wal_stall.has_unsynced_vote();
-        has_work |= self.election_timer.poll(
+        let is_busy = is_raft_leader
+            || self.is_stopped
+            || self.storage.wal_stall.has_unsynced_vote()
+            || self.cluster.drop_out.has_lost_files();
+        has_work |= self.cluster.election_timer.poll(
             &self.cx,
-            !is_busy && self.corruption_check.may_campaign(&self.cx),
+            !is_busy && self.cluster.corruption_check.may_campaign(&self.cx),
         );
-        has_work |= self.member_discovery.poll(&self.cx);
-        has_work |= self.member_discovery.poll_removed(&self.cx, is_raft_leader);
+        has_work |= self.cluster.member_discovery.poll(&self.cx);
+        has_work |= self
+            .cluster
+            .member_discovery
+            .poll_removed(&self.cx, is_raft_leader);
         self.stop_if_removed(is_raft_leader);
         has_work || self.has_ready_requests()
     }
 
     /// Proposes this member's attributes, and the result of its copy check.
     fn poll_own_facts(&mut self) {
-        let (cx, check) = (&mut self.cx, &self.corruption_check);
-        let attributes = self
-            .attributes
-            .poll(cx, check.is_corrupt(), self.survey.is_settled());
+        let (cx, check) = (&mut self.cx, &self.cluster.corruption_check);
+        let is_mute = check.is_corrupt() || self.cluster.drop_out.refuses_clients();
+        let attributes =
+            self.cluster
+                .attributes
+                .poll(cx, is_mute, self.cluster.survey.is_settled());
         if let Some(request) = attributes.map(Request::Publish) {
-            self.proposals
+            self.requests
+                .proposals
                 .propose_to_leader(cx, Proposer::Attributes, request);
         }
-        if let Some(request) = self.copy_check.poll(cx, check.comparisons()) {
-            self.proposals
+        if let Some(request) = self.cluster.copy_check.poll(cx, check.comparisons()) {
+            self.requests
+                .proposals
                 .propose_to_leader(cx, Proposer::CopyCheck, request);
         }
     }
 
     /// Whether requests can go on at once, or clients have yet to see that this member is corrupt.
     fn has_ready_requests(&self) -> bool {
-        let proposals = self.proposals.send_at(&self.cx).into_iter();
-        let next = proposals.chain(self.read_index.deadline(&self.cx)).min();
-        let is_corrupt = self.corruption_check.is_confirmed();
+        let proposals = self.requests.proposals.send_at(&self.cx).into_iter();
+        let next = proposals
+            .chain(self.requests.read_index.deadline(&self.cx))
+            .min();
+        let is_corrupt = self.cluster.corruption_check.is_confirmed();
         let is_unpublished = is_corrupt && self.cx.published.rejection.is_none();
         is_unpublished || next.is_some_and(|at| at <= self.cx.now)
     }
 
     fn poll_lease_requests(&mut self) -> bool {
-        let leader_term = self.check_quorum.raft_leader_term();
-        let proposals = self.lease_requests.poll(&mut self.cx, leader_term);
+        let leader_term = self.cluster.check_quorum.raft_leader_term();
+        let proposals = self.requests.lease_requests.poll(&mut self.cx, leader_term);
         self.confirm_lease_requests();
         let has_proposals = !proposals.is_empty();
         for (proposal, request) in proposals {
             let proposer = Proposer::Lessor(proposal);
-            self.proposals.propose(&self.cx, proposer, request);
+            self.requests.proposals.propose(&self.cx, proposer, request);
         }
         has_proposals
     }
 
     /// Lease requests for this leader wait for a quorum check together with the linearizable reads.
     fn confirm_lease_requests(&mut self) {
-        let requests = self.lease_requests.take_unconfirmed();
-        self.read_index.handle_lease_requests(requests);
+        let requests = self.requests.lease_requests.take_unconfirmed();
+        self.requests.read_index.handle_lease_requests(requests);
     }
 
     fn poll_auto_compaction(&mut self) -> bool {
-        let Some(request) = self.auto_compactor.poll(&self.cx) else {
+        let Some(request) = self.storage.auto_compactor.poll(&self.cx) else {
             return false;
         };
         let request = Request::Compact(request);
-        self.proposals
+        self.requests
+            .proposals
             .propose(&self.cx, Proposer::AutoCompaction, request);
         true
-    }
-
-    fn compact_log(&mut self, status: &RaftStatus) {
-        let status = {
-            let state_machine = self.cx.state_machine.borrow();
-            CompactionStatus {
-                applied: state_machine.last_applied.map_or(0, |id| id.index()),
-                snapshot: status.snapshot,
-                replicated: status.replicated,
-                state_bytes: state_machine.state.kv().bytes_in_use(),
-                state_memory_bytes: state_machine.state.kv().index_record_bytes(),
-                has_peers: self.cx.published.members.len() > 1,
-            }
-        };
-        self.log_compaction
-            .poll(&self.cx.executor, &self.cx.raft, status);
     }
 }
 

@@ -10,39 +10,30 @@
 //! A compaction only moves the compact revision. [`Store::remove_compacted`] removes the compacted records later, in small steps.
 //! Responses never depend on how far that removal is; only [`Store::bytes_in_use`] does.
 //!
-//! Large values may be evicted from memory once a checkpoint has written them. A reader gets them from the [`FileSet`] of
-//! its view, and a member loads those that a log entry needs before it applies the entry.
+//! [`values`] deals with the values that are not in memory, and [`response`] encodes what a read has found.
 
 mod bulk_delete;
 pub mod changes;
 mod compaction;
 mod crc;
-pub(crate) mod encoding;
 pub mod event_log;
 pub mod events;
-mod eviction;
-pub mod file_set;
 mod hash;
 pub mod history;
 pub mod keyspace;
-mod lazy_message;
 pub mod leases;
-pub(crate) mod missing_values;
 pub mod operations;
-mod piece;
 mod prefix_sizes;
 pub(crate) mod range;
-pub mod range_stream;
 pub mod record;
+pub mod response;
 mod retained;
-mod selection;
 pub mod store;
 pub(crate) mod stored;
 pub mod txn;
 mod usage;
 mod validate;
-mod value_order;
-pub mod value_table;
+pub mod values;
 pub mod view;
 pub mod work;
 pub(crate) mod write;
@@ -51,17 +42,17 @@ mod write_cost;
 pub(crate) use bulk_delete::{BulkDelete, BulkDeleteResponse};
 pub use changes::{Change, Changes};
 pub use events::{Events, RevisionEvents};
-pub use file_set::{Damage, FileSet, ValueError, Wait};
 pub use hash::Compaction;
-pub use lazy_message::LazyMessage;
-pub use piece::{Load, Piece};
 pub use prefix_sizes::PrefixSizes;
 pub use range::is_in_key_order;
-pub use range_stream::RangeStream;
 pub use record::Record;
-pub use selection::{RangeSelection, TxnSelection};
+pub use response::lazy_message::LazyMessage;
+pub use response::piece::{Load, Piece};
+pub use response::range_stream::RangeStream;
+pub use response::selection::{RangeSelection, TxnSelection};
 pub use store::{COMPACTIONS_MAX, CompactionProgress, Store};
 pub use usage::INLINE_BYTES_MAX;
+pub use values::file_set::{Damage, FileSet, ValueError, Wait};
 pub use view::View;
 
 pub(crate) use usage::evictable_bytes;

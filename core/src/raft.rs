@@ -5,6 +5,7 @@
 //! [`state_machine`] hold the log and the state, and [`network`] queues messages. Raft thus becomes a state machine
 //! like the rest of the core: give it an input, run it until it is idle, and take its outputs.
 
+mod acknowledgements;
 mod append_stream;
 pub mod disk_op;
 pub mod flow_control;
@@ -15,6 +16,7 @@ pub(crate) mod lineage;
 pub(crate) mod links;
 pub(crate) mod log_compaction;
 pub mod log_storage;
+mod long_log;
 pub(crate) mod membership;
 pub mod message;
 pub(crate) mod metrics;
@@ -40,8 +42,9 @@ pub(crate) mod values;
 mod wire;
 
 pub use force_new_cluster::{Force, force_new_cluster};
-pub use lineage::standing_of;
+pub use lineage::{cluster_version_of, standing_of};
 pub use log_storage::RecoveredLog;
+pub use long_log::LongReplay;
 pub use message::{MessageKind, PeerMessage};
 pub(crate) use offline::restored_metadata;
 pub use offline::{RESTORED_INDEX, ReplayError, replay, restored_members};

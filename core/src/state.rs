@@ -12,14 +12,13 @@ use sha1::{Digest as _, Sha1};
 
 use crate::api::auth::AuthRequest;
 use crate::api::command::{Command, MemberAttributes, NewHistory, Request};
-use crate::api::error::KvError;
-use crate::api::error::{ApplyError, AuthError, MembershipError};
+use crate::api::error::{ApplyError, AuthError, KvError, MembershipError};
 use crate::api::history::Fork;
 use crate::api::lease::LeaseTerms;
 use crate::api::response::CommandResponse;
 use crate::auth::{Access, AuthStore};
 use crate::mvcc::leases::Leases;
-use crate::mvcc::missing_values::ComparedValues;
+use crate::mvcc::values::missing_values::ComparedValues;
 use crate::mvcc::work::Work;
 use crate::mvcc::{Changes, CompactionProgress, Store, View};
 use crate::state::cluster::ClusterState;
@@ -263,6 +262,7 @@ impl State {
                 self.cluster.unchecked.retain(|id| *id != copy.member_id);
                 Ok(CommandResponse::MemberAnnounced)
             }
+            Request::Absence(absence) => Ok(self.record_absence(absence)),
             Request::CutOver(it) => Ok(CommandResponse::CutOver {
                 is_recorded: self.cluster.cut_over(it.revision, self.kv.revision()),
             }),
@@ -292,7 +292,7 @@ impl State {
         changes: &mut Changes,
         with_response: bool,
     ) -> Result<CommandResponse, ApplyError> {
-        let mut work = Work::for_entry();
+        let mut work = self.entry_work();
         work.compared = self.compared.take();
         let response = self
             .kv
@@ -342,7 +342,7 @@ impl State {
             return Err(MembershipError::IdExists);
         }
         let mut attributes = attributes.clone();
-        // A member that lags does not know yet that it may send these fields. It publishes them with its next entry.
+        // Release 0.2.0 leaves these fields out until it knows the cluster version, and publishes them with its next entry.
         if let Some(before) = self.members.get(&attributes.member_id)
             && attributes.directory_id == 0
         {
@@ -425,6 +425,7 @@ impl State {
         if !ids.is_empty() {
             Arc::make_mut(&mut self.removed).extend(ids);
             self.cluster.unchecked.retain(|id| !ids.contains(id));
+            self.cluster.absent.retain(|id| !ids.contains(id));
             self.cluster.raise_version(&self.members);
         }
     }

@@ -1,7 +1,7 @@
 //! The rules that keep the listed members in one cluster. `docs/internals/survey.md` has the table of answers and actions.
 //!
 //! Every process asks the addresses that it knows who is there. A process without data does so through [`joiner`], one that
-//! is about to be forced through [`forcer`], and a running member through `member/survey.rs`. All of them judge the answers
+//! is about to be forced through [`forcer`], and a running member through `member/cluster/survey.rs`. All of them judge the answers
 //! with the functions here, which compare two [`Standing`]s and depend on nothing else.
 
 pub mod forcer;

@@ -20,7 +20,7 @@ mod watcher;
 pub use config::HubConfig;
 pub use hub::{Hub, Next, StreamKey};
 pub use response::{Content, Events, Response};
-pub use streams::{StreamsEnded, ViewSource, WatchStreams};
+pub use streams::{StreamEnd, ViewSource, WatchStreams};
 pub use view_queue::ViewQueue;
 pub use watcher::requested_range;
 

@@ -95,6 +95,7 @@ fn admitted(command: &Command) -> bool {
         | Request::Publish(_)
         | Request::NewHistory(_)
         | Request::CopyChecked(_)
+        | Request::Absence(_)
         | Request::CutOver(_)
         | Request::LeaseGrant(_)
         | Request::LeaseRevoke(_)

@@ -5,7 +5,7 @@
 
 use arbitrary::Arbitrary;
 use libfuzzer_sys::fuzz_target;
-use metastore_core::mvcc::file_set::FileId;
+use metastore_core::mvcc::values::file_set::FileId;
 use metastore_core::mvcc::{Changes, Store};
 use metastore_core::storage::checkpoint::manifest::Manifest;
 use metastore_core::storage::checkpoint::{Decoder, Encoder};

@@ -17,7 +17,6 @@ mod no_space;
 mod rate_limit;
 mod request;
 pub(crate) mod timeouts;
-pub(crate) mod values;
 mod write_permit;
 
 use std::sync::Arc;

@@ -76,7 +76,7 @@ impl Backups {
         wal_dir: &Path,
     ) -> Result<Option<Self>> {
         let bookmark = BookmarkFile::in_dir(wal_dir);
-        // The history forks here. Below cluster version 3 no history id shows that.
+        // The history forks here.
         if config.force_new_cluster {
             bookmark.remove()?;
         }
@@ -173,7 +173,7 @@ impl Backups {
             match self.writer.plan(member, now) {
                 Step::Idle => break,
                 Step::Wait => return Ok(WAIT_PAUSE),
-                Step::BeginSeries(reason) => self.begin_series(reason, &state).await?,
+                Step::BeginSeries(reason) => self.begin_series(reason).await?,
                 Step::Write(plan) => {
                     let is_snapshot = plan.file.is_snapshot();
                     self.write(*plan, &state, std::mem::take(&mut views), now)
@@ -233,10 +233,8 @@ impl Backups {
             && self.location.stored_at(&folder, snapshot).await?.is_some())
     }
 
-    async fn begin_series(&mut self, reason: NewSeries, state: &StateView) -> Result<()> {
-        let legacy = self.location.list("").await?;
-        self.writer
-            .begin_series(RandomState::new().hash_one(()), &legacy, state);
+    async fn begin_series(&mut self, reason: NewSeries) -> Result<()> {
+        self.writer.begin_series(RandomState::new().hash_one(()));
         let url = format!("{}/{}", self.url, self.folder().unwrap_or_default());
         let text =
             "starting a new series of backups; earlier series are kept until you delete them";
@@ -260,7 +258,7 @@ impl Backups {
             .map_or(Selection::Snapshot(LeaseTime::Remaining), |records| {
                 Selection::Changes(records, views)
             });
-        let chunks = stream::spawn(state.clone(), selection, ())?;
+        let chunks = stream::spawn(state.clone(), selection, |_| None)?;
         self.location
             .write(
                 &names::of_series(plan.series),

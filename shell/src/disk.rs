@@ -6,4 +6,5 @@ pub(crate) mod read_threads;
 #[cfg(test)]
 pub(crate) mod scheduled_files;
 pub(crate) mod segment_thread;
+pub(crate) mod troubles;
 pub(crate) mod wal_thread;

@@ -42,7 +42,12 @@ use crate::services::maintenance::MaintenanceService;
 use crate::services::watch::WatchService;
 
 /// A gRPC message is rejected unread if it exceeds `--max-request-bytes` by more than this, as in etcd.
-pub(crate) const MESSAGE_OVERHEAD_BYTES: u64 = 512 * 1024;
+const MESSAGE_OVERHEAD_BYTES: u64 = 512 * 1024;
+
+/// The size of the longest message that is read with this `--max-request-bytes`, in bytes.
+pub(crate) fn message_max(request_bytes_max: u64) -> u64 {
+    request_bytes_max.saturating_add(MESSAGE_OVERHEAD_BYTES)
+}
 
 /// Holds the state of the services, and gives each service the part that it needs.
 #[derive(Clone)]
@@ -68,7 +73,7 @@ impl Dispatcher {
     /// The size of the longest message that is read, in bytes.
     pub(crate) fn message_max(&self) -> usize {
         let request_max = self.context.limits.admission.request_bytes_max;
-        usize::try_from(request_max.saturating_add(MESSAGE_OVERHEAD_BYTES)).unwrap_or(usize::MAX)
+        usize::try_from(message_max(request_max)).unwrap_or(usize::MAX)
     }
 
     /// The KV service for one call.
@@ -86,7 +91,7 @@ impl Dispatcher {
         message: Request<Messages>,
     ) -> Response<Body> {
         let (call, method) = (&request.call, request.method());
-        let counted = |body| RequestBody::new(body, Arc::clone(call), self.message_max());
+        let counted = |body| RequestBody::new(body, Arc::clone(call), method, self.message_max());
         let message = message.map(|body| request.authorize_at_end(counted(body)));
         let deadline = timeouts::deadline(method, call);
         let ends_without_leader = timeouts::ends_without_leader(method, message.headers());

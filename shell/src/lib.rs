@@ -10,24 +10,27 @@
 //! | `services` | etcd's gRPC services, one module for each | all below but `backup` |
 //! | `admission` | whether a call may run, and when | `rpc`, `member`, `auth`, `access_log`, `overload` |
 //! | `rpc` | the gRPC wire format, and the table of methods | `overload`, `transport` |
-//! | `backup` | periodic backups | `member`, `snapshot` |
-//! | `cluster` | how a member finds, joins or bootstraps its cluster | `peers`, `member`, `disk` |
-//! | `peers` | the connections from and to other members | `member`, `transport`, `tls` |
+//! | `cluster` | how a member finds, joins or bootstraps its cluster | `backup`, `peers`, `member`, `tls`, `transport` |
+//! | `backup` | periodic backups | `member`, `snapshot`, `tls` |
+//! | `peers` | the connections from and to other members | `member`, `overload`, `transport`, `tls` |
 //! | `member` | the member thread, which runs the core, and the queues to and from it | `flight_recorder`, `disk`, `overload`, `auth` |
-//! | `flight_recorder` | records the inputs of the core in a ring of files | `disk` |
+//! | `flight_recorder` | records the inputs of the core in a ring of files | |
 //! | `snapshot` | writes and checks etcd's snapshot files | |
-//! | `auth` | passwords and tokens | |
-//! | `tls` | certificates and handshakes | `transport`, `disk` |
-//! | `access_log` | who has read or changed which key | `overload`, `disk` |
+//! | `auth` | passwords and tokens | `overload` |
+//! | `tls` | certificates and handshakes | `transport` |
+//! | `access_log` | who has read or changed which key | `overload` |
 //! | `clients` | the open connections of clients, and their drain | `overload` |
 //! | `overload` | the budgets and permits of each connection and call | `transport` |
-//! | `disk` | the WAL and checkpoint threads; their files are in `shell/disk/` | |
+//! | `disk` | the WAL and checkpoint threads, and the words for their trouble; their files are in `shell/disk/` | |
 //! | `transport` | sockets and their limits | |
 //! | `metrics` | the Prometheus metrics of all other parts, and the log of slow calls | `traces` |
 //! | `traces` | exports spans in OTLP | |
 //! | `memory` | how much memory the process may use | |
 //! | `sync` | locks, channels and threads, which tests can schedule | |
 //! | `config`, `logging` | flags and the configuration file; log lines | |
+//! | `background`, `notify`, `signals` | threads of low priority; systemd's readiness; ending by a signal | |
+//!
+//! Any folder may use those from `metrics` down, and the crate in `shell/disk/`.
 
 #![forbid(unsafe_code)]
 

@@ -49,7 +49,7 @@ metrics! {
     APPLIED: IntGauge = register_int_gauge!("etcd_server_proposals_applied_total",
         "The index of the last applied entry.");
     QUOTA: IntGauge = register_int_gauge!("etcd_server_quota_backend_bytes",
-        "The size in bytes at which the store is full, as set by the quota, the memory limit or the free disk space.");
+        "The size in bytes at which the store is full, as set by the quota, or by the memory and the free disk space that a quorum has.");
     SIZE: IntGauge = register_int_gauge!("etcd_mvcc_db_total_size_in_bytes",
         "The size of the store in bytes, rounded up to whole pages.");
     SIZE_IN_USE: IntGauge = register_int_gauge!("etcd_mvcc_db_total_size_in_use_in_bytes",
@@ -194,6 +194,12 @@ metrics! {
         "Times that a WAL write waited for longer than half an election timeout.");
     CHECKPOINT_SECONDS: Histogram = register_histogram!("etcd_debugging_snap_save_total_duration_seconds",
         "Duration of checkpoint writes, including their pauses.", doubling(0.001, 14));
+    CHECKPOINT_FAILURES: IntCounter = register_int_counter!("metastore_checkpoint_failures_total",
+        "Checkpoints that could not be written.");
+    HAS_TROUBLE: IntGauge = register_int_gauge!("metastore_has_trouble",
+        "1 while a disk of this member is full, fails or hangs, its files are gone, or its memory is too small.");
+    HAS_DROPPED_OUT: IntGauge = register_int_gauge!("metastore_has_dropped_out",
+        "1 while this member refuses entries because of such trouble.");
 
     // The values in files.
     RESIDENT_VALUE_BYTES: IntGauge = register_int_gauge!("metastore_values_in_memory_bytes",

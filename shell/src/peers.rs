@@ -329,12 +329,13 @@ impl PeerTransport {
     /// Checks the data directory and the address that a sender has named. What is known about both may change later.
     fn check_sender(&self, handshake: &Handshake) -> Result<(), HandshakeError> {
         let (member, directory) = (handshake.from, handshake.directory);
-        let checked = self.directories.borrow().check(member, directory);
-        checked.map_err(|error| HandshakeError::Directory {
-            member,
-            directory,
-            error,
-        })?;
+        if let Some(known) = self.directories.borrow().contradiction(member, directory) {
+            return Err(HandshakeError::Directory {
+                member,
+                directory,
+                known,
+            });
+        }
         let Some(urls) = self.urls_of(member) else {
             return Ok(());
         };

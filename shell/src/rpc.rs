@@ -3,6 +3,7 @@
 //! Nothing here decides whether a call may run. That is the job of `admission`.
 
 pub(crate) mod deadline;
+mod decoded_size;
 pub(crate) mod direct;
 pub(crate) mod large_message;
 pub(crate) mod metadata;

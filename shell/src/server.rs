@@ -11,7 +11,8 @@
 //! | `wal-segments` | prepares and removes WAL segments, see `disk/segment_thread.rs` |
 //! | `checkpoint` | writes checkpoints, see `disk/checkpoint_thread.rs` |
 //! | `read-small`, `read-large` | read values and old entries for the member, see `disk/read_threads.rs` |
-//! | `disk-monitor` | scrubs the value files and watches the free space, see `server/disk_monitor.rs` |
+//! | `disk-monitor` | scrubs the value files and watches the free space and the memory limit, see `server/disk_monitor.rs` |
+//! | `disk-check`, `disk-probe` | check that the files exist and that the disks work, see `server/disk_check.rs` |
 //! | `membership` | reloads the list of members in the state `auto`, see `server/membership_monitor.rs` |
 //! | `take-over` | opens etcd's former addresses after a migration, see `server/take_over.rs` |
 //! | `backup` | writes and checks backups, see `backup.rs` |
@@ -34,6 +35,7 @@ mod announcement;
 mod client_connection;
 mod connections;
 mod data;
+mod disk_check;
 mod disk_monitor;
 mod early_resets;
 mod http2;
@@ -60,9 +62,10 @@ use metastore_disk::data_dir::{DataDir, DataDirError};
 use metastore_disk::files::RealFiles;
 use metastore_disk::recovery::{OpenedData, RecoveryError};
 use metastore_disk::store::StoreFiles;
+use metastore_disk::wal_reader::WalReader;
 use tokio::sync::watch;
 
-use self::connections::{Connections, ThreadQueues};
+use self::connections::{ConnectionOptions, Connections, ThreadQueues};
 use self::threads::MemberThread;
 use crate::access_log::AccessLog;
 use crate::admin::AdminState;
@@ -74,6 +77,7 @@ use crate::cluster::bootstrap::Bootstrap;
 use crate::cluster::peer_urls::check_advertised;
 use crate::config::{ClusterState, Config, Side};
 use crate::disk::checkpoint_thread::Job;
+use crate::disk::troubles::Troubles;
 use crate::disk::wal_thread::WalThread;
 use crate::dispatch::Dispatcher;
 use crate::flight_recorder::FlightRecorder;
@@ -86,6 +90,7 @@ use crate::member::handle::{MemberCall, MemberHandle};
 use crate::member::membership_log::MembershipLog;
 use crate::member::queue::{self, CallQueue};
 use crate::memory::MemoryBudget;
+use crate::overload::Budgets;
 use crate::peers::admin::AdminQueue;
 use crate::peers::{Dialer, PeerConnectivity, PeerThread};
 use crate::sync::Instant;
@@ -180,8 +185,8 @@ pub struct Server {
     access_log: AccessLog,
     stopped: Receiver<Stopped>,
     signals_end_at_once: Arc<AtomicBool>,
-    /// Its thread ends when this is dropped.
-    _disk_monitor: std::sync::mpsc::Sender<()>,
+    /// Their threads end when these are dropped.
+    _monitors: [std::sync::mpsc::Sender<()>; 2],
     /// Kept for its lock.
     _data: DataDir,
 }
@@ -243,13 +248,13 @@ impl Server {
         let limits = connection_limits::raise_file_limit()?;
         let (origin, mut data) = (Instant::now(), DataDir::open(&config.data_dir)?);
         let (shared, bootstrap, opened) = prepare(config, &mut data, retired, limits)?;
-        let (memory, client_tls) = (shared.memory, shared.client_tls.clone());
         let (identity, (calls, receiver)) = (&bootstrap.identity, queue::new());
         let backups = open_backups(config, identity, &data)?;
         let local = options::local_member(config, &bootstrap, &shared);
         let sockets = listeners.take_peers(config)?;
         let known = Arc::clone(&bootstrap.known_members);
         let peers = PeerThread::start(local, sockets, limits.peers, calls.clone(), known)?;
+        let (memory, wal_reader) = (shared.memory, opened.wal.reader());
         let (wal, reads) = threads::spawn_wal(opened.wal, calls.clone())?;
         let queues = ThreadQueues::for_threads(options::connection_threads());
         let (ready, readiness) = sync_channel(2);
@@ -271,21 +276,20 @@ impl Server {
             tokens: Arc::clone(&shared.auth.tokens),
             membership_log: shared.membership_log.clone(),
             conflicts: shared.conflicts.clone(),
+            troubles: shared.troubles.clone(),
             data_dir: config.data_dir.clone(),
             ready,
         };
         member.start_on(&peers, stop);
         let published = readiness.recv().map_err(|_| first_failure(&stopped))??;
         let handle = MemberHandle::new(calls.clone(), published);
-        let _disk_monitor = disk_monitor::spawn(handle.clone(), data.snap_dir(), config, memory)?;
+        let _monitors = shared.spawn_monitors(config, &data, wal_reader, &handle)?;
         wait_until_voting(config, identity, &handle, &shared, &stopped)?;
         let unready = wait_until_ready(config, &handle, readiness, &stopped)?;
+        let options = shared.connection_options(config, &peers.connectivity());
         let dispatcher = shared.into_dispatcher(config, &bootstrap, handle, peers.connectivity());
-        let distance = peers.connectivity().distance;
-        let options = options::connection_options(config, memory, client_tls, distance);
-        let clients = listeners.take_clients(config)?;
+        let (clients, context) = (listeners.take_clients(config)?, &dispatcher.context);
         let connections = Connections::start(clients, limits, queues, &dispatcher, &options)?;
-        let context = &dispatcher.context;
         backups.map_or(Ok(()), |it| it.spawn(context.member.clone(), unready))?;
         signals_end_at_once.store(false, Ordering::Relaxed);
         Ok(Self {
@@ -296,7 +300,7 @@ impl Server {
             access_log: context.access_log.clone(),
             stopped,
             signals_end_at_once,
-            _disk_monitor,
+            _monitors,
             _data: data,
         })
     }
@@ -352,6 +356,9 @@ struct Shared {
     client_tls: Option<Tls>,
     membership_log: MembershipLog,
     conflicts: Conflicts,
+    troubles: Troubles,
+    /// Those of the client listeners.
+    budgets: Budgets,
     auth: Authenticator,
     dialer: Dialer,
     queries: AdminQueue,
@@ -370,8 +377,8 @@ fn prepare(
 ) -> Result<(Shared, Bootstrap, OpenedData<RealFiles>), StartError> {
     traces::start(config);
     disk_monitor::prepare_memory(&dir.snap_dir());
-    let disk_bytes = disk_monitor::space(&config.data_dir).map_or(u64::MAX, |it| it.total_bytes);
-    let memory = MemoryBudget::find(config.value_memory_bytes).on_disk(disk_bytes);
+    let memory =
+        MemoryBudget::find(config.value_memory_bytes).on_disk(disk_monitor::smallest_disk(config));
     let (auth, client_tls, dialer) = load_keys(config).map_err(StartError::Security)?;
     let identity = data::join_if_needed(config, dir, retired, &dialer)?;
     let (bootstrap, opened) = data::open(config, (dir, identity), memory, limits, &dialer)?;
@@ -380,11 +387,14 @@ fn prepare(
         let dir = config.access_log.as_ref().map(|it| it.dir.clone());
         StartError::AccessLog(dir.unwrap_or_default(), error)
     })?;
+    let dirs = [config.data_dir.clone(), dir.wal_dir()];
     let shared = Shared {
         memory,
         client_tls,
         membership_log: MembershipLog::default(),
         conflicts: Conflicts::new(config.name.clone(), config.is_managed()),
+        troubles: Troubles::new(config.name.clone(), config.is_managed(), dirs),
+        budgets: Budgets::new(options::load_limits(config, memory)),
         auth,
         dialer,
         queries: AdminQueue::default(),
@@ -402,7 +412,33 @@ impl Shared {
         store: StoreFiles<RealFiles>,
         calls: &CallQueue,
     ) -> io::Result<Sender<Job>> {
-        threads::spawn_checkpoints(store, self.has_obsolete_files.clone(), calls.clone())
+        threads::spawn_checkpoints(
+            store,
+            self.has_obsolete_files.clone(),
+            self.troubles.clone(),
+            calls.clone(),
+        )
+    }
+
+    fn spawn_monitors(
+        &self,
+        config: &Config,
+        data: &DataDir,
+        wal_reader: WalReader<RealFiles>,
+        member: &MemberHandle,
+    ) -> io::Result<[std::sync::mpsc::Sender<()>; 2]> {
+        let limit = disk_monitor::MemoryLimit::new(config, self.memory, self.budgets.clone());
+        let segments = (wal_reader, self.memory.log_bytes);
+        let probe = disk_check::Probe::new(config, data, segments, self.troubles.clone())?;
+        Ok([
+            disk_monitor::spawn(member.clone(), data.snap_dir(), limit)?,
+            disk_check::spawn(member.clone(), probe)?,
+        ])
+    }
+
+    fn connection_options(&self, config: &Config, peers: &PeerConnectivity) -> ConnectionOptions {
+        let budgets = self.budgets.clone().at_distance(peers.distance.clone());
+        options::connection_options(config, self.memory, self.client_tls.clone(), budgets)
     }
 
     fn into_dispatcher(
@@ -426,7 +462,7 @@ impl Shared {
                 self.dialer,
                 connectivity.clone(),
                 self.queries,
-                (self.membership_log, self.conflicts),
+                (self.membership_log, self.conflicts, self.troubles),
             )),
             context: Arc::new(context),
             connectivity,

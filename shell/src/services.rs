@@ -13,6 +13,8 @@ pub(crate) mod kv;
 pub(crate) mod lease;
 pub(crate) mod maintenance;
 pub(crate) mod renewals;
+pub(crate) mod slow_readers;
 mod until_stopped;
+mod values;
 pub(crate) mod watch;
 pub(crate) mod watch_streams;

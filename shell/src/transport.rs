@@ -7,6 +7,7 @@ pub(crate) mod incoming;
 pub mod listeners;
 pub(crate) mod preface;
 pub(crate) mod rejection;
+mod request_head;
 pub(crate) mod shutdown;
 pub(crate) mod socket;
 pub(crate) mod write_buffer;

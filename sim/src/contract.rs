@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use metastore_core::config::MemberConfig;
-use metastore_core::member::{Input, Member, Output, Recovered};
+use metastore_core::member::{Input, Member, Output, Recovered, Stop};
 use metastore_core::state::published::Published;
 
 /// Returns an error with this message unless the condition holds.
@@ -73,6 +73,11 @@ pub(crate) struct Contract {
 }
 
 impl Contract {
+    /// The configuration with which the process has started.
+    pub(crate) fn config(&self) -> &MemberConfig {
+        &self.config
+    }
+
     /// Takes the arguments of [`Member::new`].
     pub(crate) fn new(config: &MemberConfig, recovered: &Recovered, now: Duration) -> Self {
         Self {
@@ -156,14 +161,5 @@ impl Contract {
 
 /// Whether a member stops with this output.
 fn is_last(output: &Output) -> bool {
-    matches!(
-        output,
-        Output::ValueLost { .. }
-            | Output::Removed
-            | Output::Retired { .. }
-            | Output::Resumes
-            | Output::Diverged { .. }
-            | Output::Disputed { .. }
-            | Output::LostDirectory { .. }
-    )
+    matches!(output, Output::Stop(reason) if !matches!(reason, Stop::Yielded(_)))
 }

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use madsim::task::spawn_local;
 use madsim::time::sleep;
+use metastore_core::api::trouble::Trouble;
 use metastore_core::raft::PeerMessage;
 
 use crate::cluster::Cluster;
@@ -209,6 +210,8 @@ pub(crate) struct ActiveFaults {
     pub(crate) checkpoints_fail: u64,
     pub(crate) slow: Vec<u64>,
     pub(crate) hangs: u64,
+    /// See [`machine::FAULTS`](crate::cluster::machine::FAULTS).
+    pub(crate) machine: Option<Trouble>,
     pub(crate) pauses: u64,
     /// The number of active pauses that also stop the clock.
     pub(crate) suspensions: u64,

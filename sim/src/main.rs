@@ -10,6 +10,8 @@ compile_error!(
 );
 
 #[cfg(madsim)]
+mod careless;
+#[cfg(madsim)]
 mod clients;
 #[cfg(madsim)]
 mod cluster;
@@ -17,6 +19,8 @@ mod cluster;
 mod command_line;
 #[cfg(madsim)]
 mod contract;
+#[cfg(madsim)]
+mod drills;
 #[cfg(madsim)]
 mod faults;
 #[cfg(madsim)]

@@ -75,6 +75,9 @@ pub enum Request {
     /// Records that the state of an added member has been compared with that of others.
     #[prost(message, tag = "18")]
     CopyChecked(CopyChecked),
+    /// Records which voters do not answer the leader.
+    #[prost(message, tag = "19")]
+    Absence(Absence),
 }
 
 impl Request {
@@ -96,7 +99,8 @@ impl Request {
             | Self::Login(_)
             | Self::Alarm(_)
             | Self::NewHistory(_)
-            | Self::CopyChecked(_) => false,
+            | Self::CopyChecked(_)
+            | Self::Absence(_) => false,
         }
     }
 }
@@ -107,6 +111,14 @@ pub struct CopyChecked {
     /// The member, which proposes this itself.
     #[prost(fixed64, tag = "1")]
     pub member_id: u64,
+}
+
+/// Replaces [`ClusterState::absent`](crate::state::cluster::ClusterState::absent).
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub struct Absence {
+    /// The voters, in ascending order.
+    #[prost(fixed64, repeated, tag = "1")]
+    pub member_ids: Vec<u64>,
 }
 
 /// The end of a live migration. It takes effect only if the store is still at the revision that was verified.
@@ -154,16 +166,19 @@ pub struct MemberAttributes {
     /// The highest cluster version that the member supports.
     #[prost(uint32, tag = "5")]
     pub version: u32,
-    /// The random id of the member's data directory. 0 below cluster version 3.
+    /// The random id of the member's data directory. Release 0.2.0 leaves it 0 until it knows the cluster version.
     #[prost(uint64, tag = "6")]
     pub directory_id: u64,
-    /// The member's `--quota-backend-bytes`. 0 if it has no such limit, and below cluster version 3.
+    /// The member's `--quota-backend-bytes`. 0 if it has no such limit.
     #[prost(uint64, tag = "7")]
     pub backend_quota_bytes: u64,
-    /// The member's [`MemberList`](super::join::MemberList). It is empty without `--initial-cluster-state auto`, and below
-    /// cluster version 5.
+    /// The member's [`MemberList`](super::join::MemberList). It is empty without `--initial-cluster-state auto`.
     #[prost(string, tag = "8")]
     pub member_list: String,
+    /// The size of the store for which the member's disks have room, in bytes. It is 0 if they could not fill up soon. Below
+    /// cluster version 8, it lowers `backend_quota_bytes` instead.
+    #[prost(uint64, tag = "9")]
+    pub disk_quota_bytes: u64,
 }
 
 impl MemberAttributes {
@@ -171,11 +186,10 @@ impl MemberAttributes {
     /// and would then differ from the others after its upgrade.
     pub(crate) fn at_version(&self, cluster_version: u32) -> Self {
         let mut known = self.clone();
-        if cluster_version < 5 {
-            known.member_list.clear();
-        }
-        if cluster_version < 3 {
-            (known.directory_id, known.backend_quota_bytes) = (0, 0);
+        if cluster_version < 8 {
+            let quotas = [known.backend_quota_bytes, known.disk_quota_bytes];
+            known.backend_quota_bytes = quotas.into_iter().filter(|it| *it > 0).min().unwrap_or(0);
+            known.disk_quota_bytes = 0;
         }
         known
     }
@@ -315,6 +329,7 @@ impl Command {
             16 => NewHistory::decode(rest).map(Request::NewHistory),
             17 => CutOver::decode(rest).map(Request::CutOver),
             18 => CopyChecked::decode(rest).map(Request::CopyChecked),
+            19 => Absence::decode(rest).map(Request::Absence),
             _ => return Err(CommandError::Unknown),
         };
         let request = request.map_err(CommandError::Malformed)?;
@@ -432,6 +447,7 @@ impl fmt::Display for Command {
             Request::NewHistory(_) => "new_history",
             Request::CutOver(_) => "cut_over",
             Request::CopyChecked(_) => "copy_checked",
+            Request::Absence(_) => "absence",
         })
     }
 }

@@ -109,6 +109,11 @@ impl Keys {
         self.0.iter().map(Key::as_bytes)
     }
 
+    /// Copies of the keys in byte order, each made when it is asked for.
+    pub fn into_copies(self) -> impl Iterator<Item = Vec<u8>> + Send {
+        self.0.into_iter().map(|it| it.as_bytes().to_vec())
+    }
+
     /// The first key at or after `from`.
     pub(crate) fn next(&self, from: &Key) -> Option<&Key> {
         self.0.get_next(from)

@@ -61,7 +61,7 @@ pub struct LeaseTerms {
     /// The last recorded remaining time. 0 if there is none.
     #[prost(int64, tag = "4")]
     pub remaining_seconds: i64,
-    /// The owner whose lease budget this lease counts against. `None` if there is none, and below cluster version 3.
+    /// The owner whose lease budget this lease counts against. `None` if there is none.
     #[prost(fixed32, optional, tag = "5")]
     pub owner: Option<u32>,
 }

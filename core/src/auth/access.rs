@@ -181,6 +181,7 @@ impl<'a> Check<'a> {
             Request::Publish(_)
             | Request::NewHistory(_)
             | Request::CopyChecked(_)
+            | Request::Absence(_)
             | Request::LeaseExpire(_)
             | Request::LeaseRemaining(_)
             | Request::Login(_) => Ok(()),

@@ -72,6 +72,20 @@ impl AuthStore {
         self.revision
     }
 
+    /// The length of all names and ranges, and 64 bytes for each. It visits all of them.
+    pub(crate) fn bytes(&self) -> u64 {
+        let users = self
+            .users
+            .iter()
+            .flat_map(|(name, user)| user.roles.iter().map(String::len).chain([name.len()]));
+        let roles = self.roles.iter().flat_map(|(name, role)| {
+            role.keys()
+                .map(|it| it.0.len() + it.1.len())
+                .chain([name.len()])
+        });
+        users.chain(roles).map(|it| 64 + it as u64).sum()
+    }
+
     /// Whether this store includes a change that `other` does not. Both must come from the same log.
     pub fn is_newer_than(&self, other: &Self) -> bool {
         (self.revision, self.enabled) > (other.revision, other.enabled)

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{BackupFile, Object, Position, SeriesId, first_conflict, point_in_time, verified};
+use super::{BackupFile, Object, SeriesId, first_conflict, point_in_time, verified};
 
 /// The listing of one folder of backups.
 #[derive(Clone, Debug, Default)]
@@ -13,8 +13,7 @@ pub struct Folder {
     pub cluster: String,
     /// A key that is the same for all folders with the same member id.
     pub member: String,
-    /// The series in the folder. `None` for a member's own folder, which holds its legacy files, and for a folder with
-    /// an unrecognized name.
+    /// The series in the folder. `None` for a folder with an unrecognized name.
     pub series: Option<SeriesId>,
     /// The objects directly in the folder, in any order.
     pub objects: Vec<Object>,
@@ -23,7 +22,7 @@ pub struct Folder {
 /// The backups that one member wrote for one history.
 #[derive(Clone, Debug)]
 pub struct Series {
-    /// The name that operators use for the series: 16 hexadecimal digits, or `legacy-` followed by 8.
+    /// The name that operators use for the series: 16 hexadecimal digits.
     pub name: String,
     /// See [`Folder::path`].
     pub path: String,
@@ -34,7 +33,6 @@ pub struct Series {
     /// The number of later files that are ignored because they have no marker.
     pub unverified_files: usize,
     member: (String, String),
-    after_legacy: Option<Position>,
 }
 
 impl Series {
@@ -55,18 +53,6 @@ impl Series {
             series: self,
             files: &self.files[start.expect("the first file is a snapshot")..=end],
         }
-    }
-
-    /// Whether this series began where that one of legacy files ends.
-    fn follows(&self, legacy: &Self) -> bool {
-        self.member == legacy.member
-            && legacy.newest().is_legacy()
-            && self.after_legacy == Some(legacy.newest().position)
-    }
-
-    /// Whether it reaches back to a time at which the cluster had no history id.
-    fn began_without_id(&self) -> bool {
-        self.after_legacy.is_some() || self.files[0].position.history_id == 0
     }
 }
 
@@ -101,7 +87,7 @@ impl Selected<'_> {
         &self.files[self.files.len() - 1]
     }
 
-    /// A sort key for the states of one history. The revision comes first, because legacy files have no index.
+    /// A sort key for the states of one history.
     pub(super) fn progress(&self) -> (i64, u64, i64) {
         let BackupFile {
             position, time_ms, ..
@@ -140,21 +126,18 @@ impl Catalog {
         let mut series = Vec::new();
         for folder in folders {
             let files = verified(&folder.objects);
-            for files in files.chunk_by(|earlier, later| !starts_over(earlier, later)) {
-                let end = first_conflict(files).unwrap_or(files.len());
-                let Some(start) = files[..end].iter().position(BackupFile::is_snapshot) else {
-                    continue;
-                };
-                series.push(Series {
-                    name: name(folder, &files[start]),
-                    path: folder.path.clone(),
-                    files: files[start..end].to_vec(),
-                    conflicting_files: files.len() - end,
-                    unverified_files: count_after(&folder.objects, &files[files.len() - 1]),
-                    member: (folder.cluster.clone(), folder.member.clone()),
-                    after_legacy: folder.series.and_then(|it| it.after_legacy),
-                });
-            }
+            let end = first_conflict(&files).unwrap_or(files.len());
+            let Some(start) = files[..end].iter().position(BackupFile::is_snapshot) else {
+                continue;
+            };
+            series.push(Series {
+                name: name(folder, &files[start]),
+                path: folder.path.clone(),
+                files: files[start..end].to_vec(),
+                conflicting_files: files.len() - end,
+                unverified_files: count_after(&folder.objects, &files[files.len() - 1]),
+                member: (folder.cluster.clone(), folder.member.clone()),
+            });
         }
         Self { series }
     }
@@ -169,16 +152,13 @@ impl Catalog {
         let all = || self.series.iter();
         // A member begins a second series only if it cannot show that it continues the first.
         let mut members = BTreeSet::new();
-        let is_followed = |legacy: &Series| all().any(|it| it.follows(legacy));
-        let one_series_each = all()
-            .filter(|it| !is_followed(it))
-            .all(|it| members.insert(&it.member));
+        let one_series_each = all().all(|it| members.insert(&it.member));
         let clusters: BTreeSet<_> = all().map(|it| &it.member.0).collect();
         let id = |series: &Series| series.newest().position.history_id;
         let ids: BTreeSet<_> = all().map(id).collect();
-        // In a rolling upgrade some members have written the id already, and others have not.
-        let is_upgrade = || all().any(|it| id(it) != 0 && it.began_without_id());
-        let ids_agree = ids.len() <= 1 || (ids.len() == 2 && ids.contains(&0) && is_upgrade());
+        // Release 0.2.0 may write the first backups of a new cluster before that has an id.
+        let has_got_id = || all().any(|it| id(it) != 0 && it.files[0].position.history_id == 0);
+        let ids_agree = ids.len() <= 1 || (ids.len() == 2 && ids.contains(&0) && has_got_id());
         one_series_each && clusters.len() <= 1 && ids_agree && self.positions_agree()
     }
 
@@ -186,7 +166,7 @@ impl Catalog {
     /// because the one that wrote the abandoned backups never ran again.
     fn positions_agree(&self) -> bool {
         let files = self.series.iter().flat_map(|it| &it.files);
-        let positions = files.filter(|it| !it.is_legacy()).map(|it| it.position);
+        let positions = files.map(|it| it.position);
         let positions: BTreeSet<_> = positions
             .map(|it| (it.index, it.digest, it.revision))
             .collect();
@@ -251,25 +231,12 @@ fn count_after(objects: &[Object], newest: &BackupFile) -> usize {
     objects.iter().filter(is_later).count()
 }
 
-/// Whether two neighbours in a folder are of different series. Earlier releases wrote all histories of a member into one
-/// folder.
-fn starts_over(earlier: &BackupFile, later: &BackupFile) -> bool {
-    let (from, to) = (earlier.position, later.position);
-    // The checksum is 0 if the records are compacted.
-    let is_rewritten = from.revision == to.revision
-        && from.checksum != to.checksum
-        && from.checksum != 0
-        && to.checksum != 0;
-    earlier.is_legacy() && (!later.is_legacy() || to.revision < from.revision || is_rewritten)
-}
-
 fn name(folder: &Folder, first: &BackupFile) -> String {
     let hash = crc32c::crc32c_append(
         crc32c::crc32c(folder.path.as_bytes()),
         &first.time_ms.to_le_bytes(),
     );
     match folder.series {
-        _ if first.is_legacy() => format!("legacy-{hash:08x}"),
         Some(series) => format!("{:016x}", series.random),
         None => format!("{hash:016x}"),
     }

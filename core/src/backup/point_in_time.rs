@@ -77,10 +77,7 @@ fn check_order(files: &[BackupFile], at: usize, query: Query) -> Result<(), Sele
 
 /// Whether one file of a history has an earlier state than another.
 fn is_before(one: &BackupFile, other: &BackupFile) -> bool {
-    match one.is_legacy() || other.is_legacy() {
-        true => one.position.revision < other.position.revision,
-        false => one.position.index < other.position.index,
-    }
+    one.position.index < other.position.index
 }
 
 fn wrong_clock(earlier: &BackupFile, later: Option<&BackupFile>) -> SelectError {

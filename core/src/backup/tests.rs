@@ -1,4 +1,4 @@
-//! What the simulator's forked histories do not reach: legacy files, several members, and two writers at once.
+//! What the simulator's forked histories do not reach: several members, and two writers at once.
 
 use std::time::Duration;
 
@@ -15,20 +15,16 @@ const NOW: Clocks = Clocks {
     monotonic_ms: 0,
 };
 
-/// `files` are "SECOND REVISION db" or "SECOND REVISION changes". Series 0 has legacy files.
+/// `files` are "SECOND REVISION db" or "SECOND REVISION changes".
 fn folder(member: &str, series: u64, history_id: u64, files: &str) -> Folder {
     let objects = files.split(", ").zip(1..).flat_map(|(text, number)| {
         let parts: Vec<_> = text.split(' ').collect();
         let revision: i64 = parts[1].parse().unwrap();
         let file = BackupFile {
-            number: if series == 0 { 0 } else { number },
+            number,
             time_ms: parts[0].parse::<i64>().unwrap() * 1000,
             position: Position {
-                index: if series == 0 {
-                    0
-                } else {
-                    revision.unsigned_abs()
-                },
+                index: revision.unsigned_abs(),
                 revision,
                 history_id,
                 ..Position::default()
@@ -44,10 +40,7 @@ fn folder(member: &str, series: u64, history_id: u64, files: &str) -> Folder {
         path: format!("{member}/{series}"),
         cluster: "c".into(),
         member: member.into(),
-        series: (series > 0).then_some(SeriesId {
-            random: series,
-            after_legacy: None,
-        }),
+        series: Some(SeriesId { random: series }),
         objects: objects.collect(),
     }
 }
@@ -68,29 +61,27 @@ fn at_second(second: i64) -> RecoveryPoint {
 
 #[test]
 fn a_restore_takes_one_snapshot_and_the_changes_of_the_same_member() {
-    for series in [0, 1] {
-        let files = "0 5 changes, 1 10 db, 2 20 changes, 3 30 changes, 5 50 db, 6 60 changes";
-        let all = [
-            folder("a", series, 0, files),
-            folder("b", series * 2, 0, "7 70 changes, 8 80 db"),
-        ];
-        for (point, expected) in [
-            (RecoveryPoint::Revision(3), &[10][..]),
-            (RecoveryPoint::Revision(10), &[10]),
-            (RecoveryPoint::Revision(20), &[10, 20]),
-            (RecoveryPoint::Revision(21), &[10, 20, 30]),
-            (RecoveryPoint::Revision(40), &[50]),
-            (RecoveryPoint::Revision(65), &[80]),
-            (at_second(2), &[10, 20]),
-            (at_second(7), &[50, 60]),
-            (at_second(9), &[80]),
-            (RecoveryPoint::Newest, &[80]),
-        ] {
-            assert_eq!(revisions(&all, point).unwrap(), expected, "{point:?}");
-        }
-        for point in [RecoveryPoint::Revision(81), at_second(0)] {
-            assert_eq!(revisions(&all, point), Err(SelectError::NotReached));
-        }
+    let files = "0 5 changes, 1 10 db, 2 20 changes, 3 30 changes, 5 50 db, 6 60 changes";
+    let all = [
+        folder("a", 1, 0, files),
+        folder("b", 2, 0, "7 70 changes, 8 80 db"),
+    ];
+    for (point, expected) in [
+        (RecoveryPoint::Revision(3), &[10][..]),
+        (RecoveryPoint::Revision(10), &[10]),
+        (RecoveryPoint::Revision(20), &[10, 20]),
+        (RecoveryPoint::Revision(21), &[10, 20, 30]),
+        (RecoveryPoint::Revision(40), &[50]),
+        (RecoveryPoint::Revision(65), &[80]),
+        (at_second(2), &[10, 20]),
+        (at_second(7), &[50, 60]),
+        (at_second(9), &[80]),
+        (RecoveryPoint::Newest, &[80]),
+    ] {
+        assert_eq!(revisions(&all, point).unwrap(), expected, "{point:?}");
+    }
+    for point in [RecoveryPoint::Revision(81), at_second(0)] {
+        assert_eq!(revisions(&all, point), Err(SelectError::NotReached));
     }
 }
 
@@ -106,17 +97,6 @@ fn a_restore_asks_unless_the_series_are_of_one_history() {
         let (Object::Data(file) | Object::Marker(file)) = object;
         file.position.digest = 1;
     }
-    let after_legacy = |revision| Folder {
-        series: Some(SeriesId {
-            random: 1,
-            after_legacy: Some(Position {
-                revision,
-                ..Position::default()
-            }),
-        }),
-        ..first()
-    };
-    let legacy = |member| folder(member, 0, 0, "0 5 db");
     for (folders, is_one) in [
         (vec![first(), folder("b", 2, 7, "2 20 db")], true),
         (vec![first(), folder("a", 2, 7, "2 20 db")], false),
@@ -124,10 +104,6 @@ fn a_restore_asks_unless_the_series_are_of_one_history() {
         (vec![first(), folder("b", 2, 0, "2 20 db")], false),
         (vec![first(), other_cluster], false),
         (vec![first(), other_state], false),
-        (vec![legacy("a"), first()], false),
-        (vec![legacy("a"), after_legacy(4)], false),
-        (vec![legacy("a"), after_legacy(5), legacy("b")], true),
-        (vec![folder("a", 0, 0, "1 10 db, 2 1 db")], false),
     ] {
         let expected = (!is_one).then_some(SelectError::SeveralHistories);
         assert_eq!(
@@ -193,7 +169,9 @@ fn state_after(requests: &[Request]) -> StateView {
         let command = Command::new(request.clone(), Caller::Server);
         state.apply(index, &command).unwrap();
     }
-    state.view()
+    let mut view = state.view();
+    view.cluster.history_id = 7;
+    view
 }
 
 fn writer(bookmark: Option<Bookmark>, objects: &[Object]) -> Writer {
@@ -227,7 +205,7 @@ fn write(writer: &mut Writer, state: &StateView, objects: &mut Vec<Object>) -> B
 /// The bookmark and the folder after one snapshot.
 fn backed_up(state: &StateView) -> (Option<Bookmark>, Vec<Object>) {
     let (mut writer, mut objects) = (writer(None, &[]), Vec::new());
-    writer.begin_series(1, &[], state);
+    writer.begin_series(1);
     (Some(write(&mut writer, state, &mut objects)), objects)
 }
 

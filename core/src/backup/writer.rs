@@ -8,9 +8,6 @@ use crate::etcd_snapshot::Contents;
 use crate::mvcc::{Record, View};
 use crate::state::StateView;
 
-/// The first cluster version with a history id.
-const HISTORY_ID_VERSION: u32 = 3;
-
 /// The backup settings.
 #[derive(Clone, Copy, Debug)]
 pub struct Policy {
@@ -254,7 +251,7 @@ impl Writer {
     pub fn plan(&mut self, member: MemberState<'_>, now: Clocks) -> Step {
         let state = member.state;
         // Without the id, a restore could not tell that the backups of two members belong together.
-        if state.cluster.version >= HISTORY_ID_VERSION && state.cluster.history_id == 0 {
+        if state.cluster.history_id == 0 {
             return Step::Wait;
         }
         if let Some(Mark { position, .. }) = self.bookmark.and_then(|it| it.begun)
@@ -301,20 +298,11 @@ impl Writer {
         (newest.number - chain[0].number + 1 == chain.len() as u64).then_some(newest)
     }
 
-    /// Starts a series with the id `random`. `member_folder` lists the objects directly in the member's folder.
-    pub fn begin_series(&mut self, random: u64, member_folder: &[Object], state: &StateView) {
-        let legacy = member_folder.iter().map(Object::file);
-        let newest = legacy.filter(|it| it.is_legacy()).max();
-        let after_legacy = newest.map(|it| it.position).filter(|it| {
-            !state.kv.records(it.revision).is_empty()
-                && state.kv.revision_hash(it.revision) == it.checksum
-        });
+    /// Starts a series with the id `random`.
+    pub fn begin_series(&mut self, random: u64) {
         self.leave_series(self.reason);
         self.bookmark = Some(Bookmark {
-            series: SeriesId {
-                random,
-                after_legacy,
-            },
+            series: SeriesId { random },
             ..Bookmark::default()
         });
     }

@@ -10,7 +10,7 @@ use prost::Message;
 use super::bbolt::{Layout, Writer};
 use super::position_order::{BATCH_RECORDS, PositionOrder};
 use super::schema;
-use crate::mvcc::{NEVER_COMPACTED, Record, stored};
+use crate::mvcc::{Damage, NEVER_COMPACTED, Record, ValueError, stored};
 use crate::mvcc::{View, Wait};
 use crate::state::StateView;
 
@@ -25,6 +25,7 @@ pub struct Export<'a> {
     lease_time: LeaseTime,
     layout: Layout,
     earlier_views: &'a [View],
+    repair: &'a dyn Fn(&Damage) -> Option<Record>,
 }
 
 /// How much time each lease has left after a restore.
@@ -66,6 +67,12 @@ impl<'a> Export<'a> {
         }
     }
 
+    /// Adds a function that may wait for an intact copy of a damaged value, and returns its record.
+    #[must_use]
+    pub fn with_repair(self, repair: &'a dyn Fn(&Damage) -> Option<Record>) -> Self {
+        Self { repair, ..self }
+    }
+
     /// The number of bytes that [`Export::write`] writes: a multiple of 4096.
     pub fn bytes(&self) -> u64 {
         self.layout.bytes()
@@ -88,6 +95,7 @@ impl<'a> Export<'a> {
             lease_time,
             layout: Layout::default(),
             earlier_views: &[],
+            repair: &|_| None,
         };
         export.layout = export
             .buckets(Writer::measuring())
@@ -130,7 +138,7 @@ impl<'a> Export<'a> {
     }
 
     fn keys(&mut self, writer: &mut Writer<'_>) -> io::Result<()> {
-        let (own, earlier) = (&self.state.kv, self.earlier_views);
+        let (own, earlier, repair) = (&self.state.kv, self.earlier_views, self.repair);
         let is_measuring = self.layout == Layout::default();
         let put = |record: &Record| {
             let mut loaded;
@@ -141,7 +149,13 @@ impl<'a> Export<'a> {
                     let view = views.find(|it| it.files.table.get(record.position()).is_some());
                     loaded = [record.clone()];
                     let read = view.unwrap_or(own).files.load(&mut loaded, Wait::ForDisk);
-                    read.map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
+                    if let Err(ValueError::Damaged(damage)) = &read
+                        && let Some(record) = repair(damage)
+                    {
+                        loaded = [record];
+                    } else {
+                        read.map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
+                    }
                     &loaded[0]
                 }
             };

@@ -9,11 +9,10 @@ use super::frame::{self, RecordingError};
 use crate::api::key::KeyRange;
 use crate::config::MemberConfig;
 use crate::member::{Member, Recovered};
-use crate::mvcc::View;
-use crate::mvcc::file_set::take_batch;
 use crate::mvcc::history::History;
 use crate::mvcc::keyspace::KeyspaceBuilder;
-use crate::mvcc::{FileSet, Record};
+use crate::mvcc::values::file_set::take_batch;
+use crate::mvcc::{FileSet, Record, View};
 use crate::raft::RecoveredLog;
 use crate::raft::layout::{self, Layout};
 use crate::raft::types::{Entry, LogId, Vote};
@@ -115,13 +114,13 @@ impl Base {
 
     /// Creates a base from a running member: its state, and the entries that it has yet to apply.
     pub fn of(member: &Member, now: Duration) -> Self {
-        let checkpoint = member.state_machine().checkpoint();
+        let described = member.state_machine().describe();
         Self {
             header: Header {
                 time: now,
                 ..Header::default()
             },
-            checkpoint: checkpoint.map(|it| (it.view, Metadata::Shared(it.description))),
+            checkpoint: described.map(|(view, rest)| (view, Metadata::Shared(rest))),
             entries: member.unapplied_entries(),
         }
     }

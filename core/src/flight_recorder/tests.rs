@@ -231,7 +231,7 @@ fn after_a_panic_the_entries_in_the_last_message_are_tried_too() {
         recording.now,
         Input::Peer {
             from: 2,
-            directory: 0,
+            directory: 2,
             message,
         },
     );

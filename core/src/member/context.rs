@@ -19,7 +19,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::request_numbers::RequestNumbers;
+use super::requests::request_numbers::RequestNumbers;
 use crate::api::command::Command;
 use crate::api::error::RequestError;
 use crate::api::response::ClientResponse;
@@ -39,7 +39,7 @@ use crate::state::published::Published;
 
 /// A client that waits for a response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Client {
+pub(crate) enum Client {
     /// A client of this member, identified by its request token.
     Local(u64),
     /// A client of another member, identified by the number that member gave the forwarded request.
@@ -48,7 +48,7 @@ pub(super) enum Client {
 
 impl Client {
     /// The member that forwarded the request, or `None` for a local client.
-    pub(super) fn member(self) -> Option<u64> {
+    pub(crate) fn member(self) -> Option<u64> {
         match self {
             Client::Local(_) => None,
             Client::Remote { member, .. } => Some(member),
@@ -57,58 +57,58 @@ impl Client {
 }
 
 /// The member's shared parts: the time, its configuration, raft, the state machine and the outputs.
-pub(super) struct Context {
+pub(crate) struct Context {
     /// This member's id.
-    pub(super) id: u64,
-    pub(super) config: MemberConfig,
+    pub(crate) id: u64,
+    pub(crate) config: MemberConfig,
     /// The time of this step.
-    pub(super) now: Duration,
+    pub(crate) now: Duration,
     /// The newest published view: leader, term, applied index, members and keys.
-    pub(super) published: Published,
+    pub(crate) published: Published,
     /// The state machine, which may be ahead of the published view.
-    pub(super) state_machine: Rc<RefCell<StateMachineData>>,
-    pub(super) log: LogStorage,
-    pub(super) raft: Raft,
-    pub(super) executor: Executor,
+    pub(crate) state_machine: Rc<RefCell<StateMachineData>>,
+    pub(crate) log: LogStorage,
+    pub(crate) raft: Raft,
+    pub(crate) executor: Executor,
     /// Commands on their way into raft.
-    pub(super) proposer: proposer::ProposalQueue,
+    pub(crate) proposer: proposer::ProposalQueue,
     /// The terms in which this incarnation of the member has led.
-    pub(super) led_terms: BTreeSet<u64>,
-    pub(super) request_numbers: RequestNumbers,
+    pub(crate) led_terms: BTreeSet<u64>,
+    pub(crate) request_numbers: RequestNumbers,
     /// Responses to forwarded lease requests, by member id. `LeaseRequests::poll` sends them.
-    pub(super) lease_responses: BTreeMap<u64, LeaseResponses>,
+    pub(crate) lease_responses: BTreeMap<u64, LeaseResponses>,
     /// The disk writes and messages that raft has queued.
-    pub(super) outbox: SharedOutbox,
+    pub(crate) outbox: SharedOutbox,
     /// The outputs for the caller, in order.
-    pub(super) outputs: VecDeque<Output>,
+    pub(crate) outputs: VecDeque<Output>,
 }
 
 /// How long to wait before resending a request after its receiver replied that it is not the leader.
-pub(super) const NOT_LEADER_PAUSE: Duration = Duration::from_millis(20);
+pub(crate) const NOT_LEADER_PAUSE: Duration = Duration::from_millis(20);
 
 /// The number of terms remembered in which this member has led. Requests of older terms count as lost.
 const LED_TERMS_MAX: usize = 64;
 
 /// How long to wait for the leader's response before resending an idempotent request.
-pub(super) const RESEND_INTERVAL: Duration = Duration::from_millis(500);
+pub(crate) const RESEND_INTERVAL: Duration = Duration::from_millis(500);
 
 impl Context {
     /// The leader, while this member is in contact with it.
-    pub(super) fn leader(&self) -> Option<u64> {
+    pub(crate) fn leader(&self) -> Option<u64> {
         self.published.leader
     }
 
     /// Whether this member leads and is in contact with a quorum.
-    pub(super) fn is_leader(&self) -> bool {
+    pub(crate) fn is_leader(&self) -> bool {
         self.published.leader == Some(self.id)
     }
 
-    pub(super) fn term(&self) -> u64 {
+    pub(crate) fn term(&self) -> u64 {
         self.published.term
     }
 
     /// The index of the last entry in the published view.
-    pub(super) fn applied(&self) -> u64 {
+    pub(crate) fn applied(&self) -> u64 {
         self.published.applied
     }
 
@@ -116,7 +116,7 @@ impl Context {
     ///
     /// `NotLeader` guarantees that nothing was appended. Only the incarnation (one run of the process) that led in
     /// `term` can give that guarantee, because an earlier incarnation may have received the same request.
-    pub(super) fn error_for_leader_of(&self, term: u64) -> Option<RequestError> {
+    pub(crate) fn error_for_leader_of(&self, term: u64) -> Option<RequestError> {
         let leader = self.leader();
         if self.is_leader() && self.term() == term {
             None
@@ -128,7 +128,7 @@ impl Context {
     }
 
     /// Records the current term if this member is the leader.
-    pub(super) fn update_led_terms(&mut self) {
+    pub(crate) fn update_led_terms(&mut self) {
         if self.is_leader() && self.led_terms.insert(self.published.term) {
             while Size::LedTerms.is_exceeded(self.led_terms.len(), LED_TERMS_MAX) {
                 self.led_terms.pop_first();
@@ -138,7 +138,7 @@ impl Context {
 
     /// Forgets the request numbers of members that were removed, or whose addition was truncated from the log. `leader`
     /// is the leader according to raft.
-    pub(super) fn forget_removed_senders(&mut self, leader: Option<u64>) {
+    pub(crate) fn forget_removed_senders(&mut self, leader: Option<u64>) {
         let (state_machine, published) = (self.state_machine.borrow(), &self.published);
         self.request_numbers
             .forget(state_machine.state.removed(), leader);
@@ -156,50 +156,63 @@ impl Context {
     }
 
     /// When a request that arrives now times out.
-    pub(super) fn request_deadline(&self) -> Duration {
+    pub(crate) fn request_deadline(&self) -> Duration {
         self.now + self.config.request_timeout
     }
 
     /// The newest membership in the log. It may be uncommitted.
-    pub(super) fn newest_membership(&self) -> Arc<StoredMembership> {
+    pub(crate) fn newest_membership(&self) -> Arc<StoredMembership> {
         metrics::newest_membership(&self.raft, &self.state_machine.borrow().membership)
     }
 
     /// This leader's view of its followers. A follower is active if it has responded within an election timeout.
-    pub(super) fn followers(&self) -> Progress {
+    pub(crate) fn followers(&self) -> Progress {
         Progress::of(&self.raft, self.now, self.config.election_timeout)
     }
 
     /// Records an observation of the link to a member, and forgets the links to all others.
-    pub(super) fn update_link(&self, peer: u64, update: impl FnOnce(&mut Link)) {
+    pub(crate) fn update_link(&self, peer: u64, update: impl FnOnce(&mut Link)) {
         let links = &mut self.outbox.borrow_mut().links;
         update(links.entry(peer).or_default());
         links.retain(|id, _| self.published.members.iter().any(|it| it.id == *id));
     }
 
     /// Runs a task on raft's executor. It starts in the next step of the executor.
-    pub(super) fn spawn(&self, task: impl Future<Output: 'static> + 'static) {
+    pub(crate) fn spawn(&self, task: impl Future<Output: 'static> + 'static) {
         drop(self.executor.spawn(task));
     }
 
     /// Hands a command to raft, which appends it only if the term is still `term`.
-    pub(super) fn propose(&self, term: u64, number: u64, command: Command) {
+    pub(crate) fn propose(&self, term: u64, number: u64, command: Command) {
         self.executor
             .enter(|| self.proposer.push(term, number, command));
     }
 
     /// Adds an output for the caller.
-    pub(super) fn output(&mut self, output: Output) {
+    pub(crate) fn output(&mut self, output: Output) {
         self.outputs.push_back(output);
     }
 
     /// Responds to a client of this member.
-    pub(super) fn respond(&mut self, token: u64, result: Result<ClientResponse, RequestError>) {
+    pub(crate) fn respond(&mut self, token: u64, result: Result<ClientResponse, RequestError>) {
         self.output(Output::Response { token, result });
     }
 
+    /// Whether this member is the only voter of the newest membership in its log.
+    pub(crate) fn is_only_voter(&self) -> bool {
+        metrics::is_only_voter(&self.newest_membership(), self.id)
+    }
+
+    /// Asserts that a quorum has made the last applied entry durable, if this member has committed it.
+    pub(crate) fn assert_quorum(&self) {
+        let (outbox, data) = (self.outbox.borrow(), self.state_machine.borrow());
+        outbox
+            .acknowledgements
+            .assert_quorum(self.id, &self.log, &data);
+    }
+
     /// Sends a forwarded request, or the response to one, to another member. Delivery is not guaranteed.
-    pub(super) fn send(&mut self, to: u64, number: u64, forwarded: Forwarded) {
+    pub(crate) fn send(&mut self, to: u64, number: u64, forwarded: Forwarded) {
         let message = PeerMessage {
             call: number,
             body: Body::Forwarded(forwarded),

@@ -7,10 +7,12 @@ use serde::{Deserialize, Serialize};
 use crate::api::lock::LockCallEnd;
 use crate::api::request::ClientRequest;
 use crate::api::standing::{Answer, Question};
-use crate::mvcc::Store;
-use crate::mvcc::{FileSet, Record};
+use crate::api::trouble::Trouble;
+use crate::config::MemoryShares;
+use crate::mvcc::{FileSet, Record, Store};
 use crate::raft::disk_op::DiskReply;
 use crate::raft::{PeerMessage, RecoveredLog};
+use crate::state::disk_quota::DiskRoom;
 use crate::storage::directories::Directories;
 
 /// An event or request for a member. The caller must perform all outputs before it passes the next input.
@@ -24,7 +26,7 @@ pub enum Input {
     Peer {
         /// The sender.
         from: u64,
-        /// The id of the sender's data directory, from the connection's handshake, or 0 if it sent none.
+        /// The id of the sender's data directory, from the connection's handshake.
         directory: u64,
         /// The message.
         message: PeerMessage,
@@ -33,7 +35,7 @@ pub enum Input {
     Handshake {
         /// The sender.
         from: u64,
-        /// The id of the sender's data directory, or 0 if it sent none.
+        /// The id of the sender's data directory.
         directory: u64,
         /// The data directory ids that the sender has recorded for the other members.
         known: Directories,
@@ -76,11 +78,11 @@ pub enum Input {
     DiskReply(u64, DiskReply),
     /// A reader has found that the value of this evicted record is damaged.
     Damaged(Record),
-    /// The backend quota that this member publishes from now on, in bytes, or 0 for none. It follows the free disk space.
-    BackendQuota(u64),
+    /// The room on the data disk, whenever it has changed noticeably.
+    DiskRoom(DiskRoom),
     /// The bytes of entries that the disk has room to keep for lagging followers.
     LogRoom(u64),
-    /// [`StoreFile::verify`](crate::mvcc::file_set::StoreFile::verify) has found a file that the next checkpoint must replace.
+    /// [`StoreFile::verify`](crate::mvcc::values::file_set::StoreFile::verify) has found a file that the next checkpoint must replace.
     BrokenFile,
     /// Bulk messages to this peer are delayed, but their bytes keep arriving. See
     /// [`SendQueue::is_progress_due`](crate::peers::send_queue::SendQueue::is_progress_due).
@@ -98,6 +100,10 @@ pub enum Input {
     },
     /// The [`MemberList`](crate::api::join::MemberList) that this member publishes from now on.
     MemberList(String),
+    /// What the caller's checks of the disks have found, whenever that changes.
+    DiskFault(Option<Trouble>),
+    /// The memory limit has changed.
+    Memory(MemoryShares),
 }
 
 /// The contents of the disk at the start of a member.

@@ -45,7 +45,9 @@ impl InputBatch {
             | Input::Checkpointed { .. }
             | Input::DiskReply(..)
             | Input::Damaged(_)
-            | Input::BackendQuota(_)
+            | Input::DiskRoom(_)
+            | Input::DiskFault(_)
+            | Input::Memory(_)
             | Input::LogRoom(_)
             | Input::BrokenFile => self.disk_results.push(input),
             Input::Peer { .. }

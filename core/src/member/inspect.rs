@@ -56,7 +56,7 @@ impl Member {
 
     /// The approximate size of the log entries in memory, in bytes.
     pub fn log_bytes(&self) -> usize {
-        self.log_compaction.log_bytes()
+        self.storage.log_compaction.log_bytes()
     }
 
     /// Whether some entries of the log are only in the WAL.

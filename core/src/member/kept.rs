@@ -30,18 +30,21 @@ impl Member {
         };
         kept.add("the time of a heartbeat", metrics::heartbeats_to(&cx.raft));
         kept.add("a pending call", cx.outbox.borrow().called());
-        kept.add("entries for a snapshot", self.log_compaction.retained_for());
+        kept.add(
+            "entries for a snapshot",
+            self.storage.log_compaction.retained_for(),
+        );
         kept.add("numbers of requests", cx.request_numbers.senders());
         kept.add("lease responses", cx.lease_responses.keys().copied());
-        self.proposals.list_kept(&mut kept);
-        self.read_index.list_kept(&mut kept);
-        self.lease_requests.list_kept(&mut kept);
-        self.membership_changes.list_kept(&mut kept);
-        self.leader_transfer.list_kept(&mut kept);
-        self.check_quorum.list_kept(&mut kept);
-        self.member_discovery.list_kept(&mut kept);
-        self.peer_directories.list_kept(&mut kept);
-        self.corruption_check.list_kept(&mut kept);
+        self.requests.proposals.list_kept(&mut kept);
+        self.requests.read_index.list_kept(&mut kept);
+        self.requests.lease_requests.list_kept(&mut kept);
+        self.requests.membership_changes.list_kept(&mut kept);
+        self.requests.leader_transfer.list_kept(&mut kept);
+        self.cluster.check_quorum.list_kept(&mut kept);
+        self.cluster.member_discovery.list_kept(&mut kept);
+        self.cluster.peer_directories.list_kept(&mut kept);
+        self.cluster.corruption_check.list_kept(&mut kept);
         kept
     }
 }

@@ -3,21 +3,20 @@
 use std::rc::Rc;
 
 use super::Member;
-use super::check_quorum::is_sent_by_leader;
+use super::cluster::check_quorum::is_sent_by_leader;
+use super::cluster::divergence::{Leader, check_append, has_other_leader};
+use super::cluster::member_discovery::{is_from_removed, is_removed, left_member};
 use super::context::Context;
-use super::divergence::{Leader, check_append, has_other_leader};
-use super::member_discovery::{is_from_removed, is_removed, left_member};
-use super::read_index;
-use super::value_repair::ValueRepair;
-use crate::member::Output;
-use crate::raft::MessageKind;
+use super::requests::read_index;
+use super::storage::value_repair::ValueRepair;
+use crate::member::{Output, Stop};
 use crate::raft::disk_op::DiskOp;
 use crate::raft::message::{Body, Forwarded, PeerMessage, STALL_NOTICE};
 use crate::raft::network::{Reply, Request};
 use crate::raft::outbox::OutgoingMessage;
 use crate::raft::snapshot_send::Chunk;
 use crate::raft::types::{Append, Vote};
-use crate::raft::{metrics, rpc};
+use crate::raft::{MessageKind, metrics, rpc};
 use crate::storage::directories::Directories;
 
 /// A message whose term is further ahead than this is dropped: no real cluster has so many elections. A member keeps the
@@ -30,20 +29,20 @@ const UNAPPLIED_ENTRIES_MAX: u64 = 64;
 impl Member {
     /// Handles the handshake of a connection that another member has opened.
     pub(super) fn handle_handshake(&mut self, from: u64, directory: u64, known: Directories) {
-        let is_member = |cx: &Context, id| self.member_discovery.knows(cx, id);
-        let directories = &mut self.peer_directories;
+        let is_member = |cx: &Context, id| self.cluster.member_discovery.knows(cx, id);
+        let directories = &mut self.cluster.peer_directories;
         if let Err(last) =
             directories.handle_handshake(&mut self.cx, (from, directory), known, is_member)
         {
-            return self.stop(*last);
+            return self.stop(last);
         }
         self.stop_if_outgrown(from, false);
     }
 
     /// Handles a peer's message, unless the check of the peer's data directory id holds or drops it.
     pub(super) fn admit_message(&mut self, from: u64, directory: u64, message: PeerMessage) {
-        let is_member = |cx: &Context, id| self.member_discovery.knows(cx, id);
-        let directories = &mut self.peer_directories;
+        let is_member = |cx: &Context, id| self.cluster.member_discovery.knows(cx, id);
+        let directories = &mut self.cluster.peer_directories;
         if let Some(message) =
             directories.admit(&mut self.cx, (from, directory), message, is_member)
         {
@@ -53,7 +52,7 @@ impl Member {
 
     /// Handles the messages that were held until the writes up to ticket `up_to` became durable.
     pub(super) fn release_messages(&mut self, up_to: u64) {
-        for (from, directory, message) in self.peer_directories.handle_synced(up_to) {
+        for (from, directory, message) in self.cluster.peer_directories.handle_synced(up_to) {
             if self.is_stopped {
                 return;
             }
@@ -70,10 +69,14 @@ impl Member {
         {
             return;
         }
-        let is_member = |cx: &Context, id| self.member_discovery.knows(cx, id);
-        match self.peer_directories.handle_state(&mut self.cx, is_member) {
+        let is_member = |cx: &Context, id| self.cluster.member_discovery.knows(cx, id);
+        match self
+            .cluster
+            .peer_directories
+            .handle_state(&mut self.cx, is_member)
+        {
             Ok(()) => self.flush_outbox(),
-            Err(last) => self.stop(*last),
+            Err(last) => self.stop(last),
         }
     }
 
@@ -83,13 +86,14 @@ impl Member {
             return;
         }
         // The sender takes it for lost.
-        if self.wal_stall.is_hung(self.cx.now) && waits_for_disk(&message.body) {
+        if self.storage.wal_stall.is_hung(self.cx.now) && waits_for_disk(&message.body) {
             if let Body::Request(Request::Append(append)) = &message.body
                 && append.vote == metrics::vote(&self.cx.raft)
                 && append.vote.leader_id.voted_for == from
             {
-                self.election_timer.handle_leader_message(&self.cx);
+                self.cluster.election_timer.handle_leader_message(&self.cx);
                 self.report_stall(from, append);
+                self.send_notice(from);
                 // Otherwise the leader would wait for its timeout, even after this disk has recovered.
                 if !append.entries.is_empty() {
                     let reply = Reply::Failed("the disk hangs".into());
@@ -100,7 +104,7 @@ impl Member {
         }
         // A member that receives nothing keeps sending these two, and could never answer a comparison.
         if !matches!(message.kind(), MessageKind::Vote | MessageKind::ListMembers) {
-            self.snapshot_check.handle_message(&self.cx, from);
+            self.cluster.snapshot_check.handle_message(&self.cx, from);
         }
         let PeerMessage { call, body } = message;
         match body {
@@ -110,11 +114,15 @@ impl Member {
                 let mut outbox = self.cx.outbox.borrow_mut();
                 outbox.reply(from, call, Reply::Removed);
             }
-            _ if !is_removed(&self.cx, from) && !self.member_discovery.knows(&self.cx, from) => {
-                self.member_discovery.handle_unknown_sender(from);
+            _ if !is_removed(&self.cx, from)
+                && !self.cluster.member_discovery.knows(&self.cx, from) =>
+            {
+                self.cluster.member_discovery.handle_unknown_sender(from);
             }
             body => {
-                self.member_discovery.handle_member_message(&self.cx);
+                self.cluster
+                    .member_discovery
+                    .handle_member_message(&self.cx);
                 match body {
                     Body::Forwarded(forwarded) => self.handle_forwarded(from, call, forwarded),
                     Body::Request(request) => self.handle_request(from, call, request),
@@ -129,14 +137,16 @@ impl Member {
         if !self.cx.outbox.borrow().is_pending(from, call) {
             return;
         }
-        self.member_discovery.handle_reply(&self.cx, from, &reply);
+        self.cluster
+            .member_discovery
+            .handle_reply(&self.cx, from, &reply);
         let (cx, sample) = (&self.cx, self.cx.outbox.borrow().round_trip_of(call));
         if let Some(sample) = sample {
             cx.update_link(from, |it| it.round_trip.add(sample));
-            self.election_timer.handle_round_trip(cx, sample);
+            self.cluster.election_timer.handle_round_trip(cx, sample);
         }
         let result = match reply {
-            Reply::Vote(it) if !self.election_timer.handle_response(cx, &it) => {
+            Reply::Vote(it) if !self.cluster.election_timer.handle_response(cx, &it) => {
                 Err("this member yields to another candidate".into())
             }
             reply => Ok(reply),
@@ -149,9 +159,10 @@ impl Member {
     fn handle_leader_message(&mut self, vote: Vote) -> bool {
         let is_current = vote.committed && vote >= metrics::vote(&self.cx.raft);
         if is_current {
-            self.check_quorum
+            self.cluster
+                .check_quorum
                 .handle_leader_message(&self.cx, vote.leader_id.term);
-            self.election_timer.handle_leader_message(&self.cx);
+            self.cluster.election_timer.handle_leader_message(&self.cx);
         }
         is_current
     }
@@ -159,8 +170,8 @@ impl Member {
     /// Raft replies only after the pending writes. If all disks stall, the leader must still know that it is followed.
     fn report_stall(&mut self, leader: u64, append: &Append) {
         if append.entries.is_empty()
-            && self.wal_stall.waited(self.cx.now) >= self.cx.config.heartbeat
-            && !self.wal_stall.has_unsynced_vote()
+            && self.storage.wal_stall.waited(self.cx.now) >= self.cx.config.heartbeat
+            && !self.storage.wal_stall.has_unsynced_vote()
         {
             let term = append.vote.leader_id.term;
             self.cx.send(
@@ -172,6 +183,9 @@ impl Member {
     }
 
     fn handle_request(&mut self, from: u64, call: u64, request: Request) {
+        if self.refuses_in_trouble((from, call), &request) {
+            return;
+        }
         match request {
             Request::Chunk(chunk) => return self.handle_chunk(from, call, chunk),
             Request::Values(wanted) => {
@@ -179,27 +193,35 @@ impl Member {
             }
             Request::Snapshot(index) => {
                 return self
+                    .storage
                     .value_repair
                     .handle_snapshot_request(&self.cx, from, call, index);
             }
             Request::Compare(hashes) => {
-                self.corruption_check.handle_hashes(&self.cx, from, &hashes);
+                self.cluster
+                    .corruption_check
+                    .handle_hashes(&self.cx, from, &hashes);
                 return self.report_corruption();
             }
             Request::ListMembers => {
                 return self
+                    .cluster
                     .member_discovery
                     .handle_members_request(&self.cx, from, call);
             }
             Request::RemovalNotice => {
                 return self
+                    .cluster
                     .member_discovery
                     .handle_removal_notice(&self.cx, from, call);
             }
             // A corrupt member does not accept leadership. The old leader is silent now, so a sound member gets elected.
-            Request::Transfer(_) if self.corruption_check.is_corrupt() => return,
-            Request::Transfer(_) => self.election_timer.handle_transfer(&self.cx),
-            Request::PreVote(ref it) => self.election_timer.handle_pre_vote(&self.cx, from, it),
+            Request::Transfer(_) if self.cluster.corruption_check.is_corrupt() => return,
+            Request::Transfer(_) => self.cluster.election_timer.handle_transfer(&self.cx),
+            Request::PreVote(ref it) => self
+                .cluster
+                .election_timer
+                .handle_pre_vote(&self.cx, from, it),
             _ => {}
         }
         if let Request::Append(append) | Request::AppendInOrder(append) = &request {
@@ -208,6 +230,9 @@ impl Member {
             }
             if self.handle_leader_message(append.vote) {
                 self.report_stall(from, append);
+                if append.entries.is_empty() {
+                    self.send_notice(from);
+                }
             }
             if !append.entries.is_empty() && self.is_apply_congested() {
                 let reply = Reply::Failed("too many entries wait to be applied".into());
@@ -266,7 +291,11 @@ impl Member {
         }
         self.handle_leader_message(vote);
         let (cx, leader) = (&self.cx, self.sender(from));
-        if let Err(last) = self.snapshot_install.handle_chunk(cx, leader, call, chunk) {
+        if let Err(last) = self
+            .storage
+            .snapshot_install
+            .handle_chunk(cx, leader, call, chunk)
+        {
             self.handle_divergence((from, vote), call, last);
         }
     }
@@ -278,11 +307,11 @@ impl Member {
         let Some(leader) = self.cx.leader().filter(|_| !self.is_stopped) else {
             return;
         };
-        let comparison = self.corruption_check.comparisons().get(&leader);
+        let comparison = self.cluster.corruption_check.comparisons().get(&leader);
         if let Some(index) = comparison.filter(|it| !it.is_equal).map(|it| it.index)
             && let Some(member) = self.sender(leader).disputed
         {
-            self.stop(Output::Disputed {
+            self.stop(Stop::Disputed {
                 leader,
                 index,
                 member,
@@ -293,24 +322,36 @@ impl Member {
     fn sender(&self, id: u64) -> Leader {
         Leader {
             id,
-            disputed: self.peer_directories.disputed_with(id),
+            disputed: self.cluster.peer_directories.disputed_with(id),
         }
     }
 
     fn handle_forwarded(&mut self, from: u64, number: u64, forwarded: Forwarded) {
         let cx = &mut self.cx;
         match forwarded {
+            // The sender takes them for lost.
+            Forwarded::Proposals { .. } if self.cluster.drop_out.has_lost_files() => {}
             Forwarded::Proposals { term, proposals } => {
-                self.proposals
+                self.requests
+                    .proposals
                     .handle_forwarded(cx, from, number, term, proposals);
             }
-            Forwarded::ProposalResults(results) => self.proposals.handle_results(cx, from, results),
-            Forwarded::ReadIndexRequest => self.read_index.handle_request(cx, from, number),
+            Forwarded::ProposalResults(results) => {
+                self.requests.proposals.handle_results(cx, from, results)
+            }
+            Forwarded::ReadIndexRequest => {
+                self.requests.read_index.handle_request(cx, from, number)
+            }
             Forwarded::ReadIndex { term, index } => {
                 let response = Some((term, index));
-                self.read_index.handle_response(cx, from, number, response);
+                self.requests
+                    .read_index
+                    .handle_response(cx, from, number, response);
             }
-            Forwarded::NoReadIndex => self.read_index.handle_response(cx, from, number, None),
+            Forwarded::NoReadIndex => self
+                .requests
+                .read_index
+                .handle_response(cx, from, number, None),
             Forwarded::LeadershipCheck { term } => {
                 read_index::respond_to_quorum_check(cx, from, number, term);
             }
@@ -318,24 +359,33 @@ impl Member {
                 cx.update_link(from, |it| it.stall_notices += u64::from(term == cx.term()))
             }
             Forwarded::LeadershipConfirmed { term } => {
-                self.read_index
+                self.requests
+                    .read_index
                     .handle_quorum_check_response(cx, from, number, term);
             }
             Forwarded::LeaseRequests(queries) => {
-                self.lease_requests.handle_forwarded(cx, from, queries);
+                self.requests
+                    .lease_requests
+                    .handle_forwarded(cx, from, queries);
                 self.confirm_lease_requests();
             }
             Forwarded::LeaseResponses(responses) => {
-                self.lease_requests.handle_responses(cx, from, responses);
+                self.requests
+                    .lease_requests
+                    .handle_responses(cx, from, responses);
             }
             Forwarded::Change { term, change } => {
-                self.membership_changes
+                self.requests
+                    .membership_changes
                     .handle_forwarded(cx, from, number, term, change);
             }
             Forwarded::ChangeResult { index, result } => {
-                self.membership_changes
+                self.requests
+                    .membership_changes
                     .handle_result(cx, from, number, index, result);
             }
+            Forwarded::Notice(notice) => self.handle_notice(from, notice),
+            Forwarded::Outlook { term, outlook } => self.handle_outlook(term, outlook),
         }
     }
 
@@ -355,7 +405,9 @@ impl Member {
                 outbox.finish_call(message.call, Err(reason));
             }),
             Body::Forwarded(Forwarded::ReadIndexRequest | Forwarded::LeadershipCheck { .. }) => {
-                self.read_index.handle_unreachable(&self.cx, message.call);
+                self.requests
+                    .read_index
+                    .handle_unreachable(&self.cx, message.call);
             }
             Body::Reply(_) | Body::Forwarded(_) => {}
         }
@@ -373,16 +425,21 @@ impl Member {
             } = &disk_op
             {
                 let bytes = records.iter().map(|record| record.encoded_len() as u64);
-                self.checkpoints.handle_wal_write(bytes.sum());
+                self.storage.checkpoints.handle_wal_write(bytes.sum());
                 if *sync && !records.is_empty() {
-                    self.wal_stall.handle_write(self.cx.now, *ticket, records);
+                    self.storage
+                        .wal_stall
+                        .handle_write(self.cx.now, *ticket, records);
                 }
             }
             self.cx.output(Output::Disk(disk_op));
         }
         // During a transfer the target needs the rest of the log.
-        let is_transferring = self.leader_transfer.has_transferred(self.cx.term());
-        let is_silent = self.check_quorum.is_silent(&self.cx) && !is_transferring;
+        let is_transferring = self
+            .requests
+            .leader_transfer
+            .has_transferred(self.cx.term());
+        let is_silent = self.cluster.check_quorum.is_silent(&self.cx) && !is_transferring;
         loop {
             let next = self.cx.outbox.borrow_mut().next_message();
             let Some(OutgoingMessage { to, message }) = next else {
@@ -390,8 +447,10 @@ impl Member {
             };
             if is_silent && is_sent_by_leader(&message) {
                 self.handle_unreachable(message, "no quorum answers this leader".into());
-            } else {
+            } else if self.prepare_sending(to, &message) {
                 self.cx.output(Output::Send { to, message });
+            } else {
+                self.handle_unreachable(message, "that member has dropped out".into());
             }
         }
     }

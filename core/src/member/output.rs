@@ -36,18 +36,6 @@ pub enum Output {
     },
     /// What this member has found at the addresses that it knows, whenever that changes.
     Findings(Arc<Findings>),
-    /// This member has yielded to another history, and no longer participates. Store this with its data, and keep it running,
-    /// so that it can tell its operator and other processes.
-    Yielded(Box<Yielded>),
-    /// This member has yielded to the force of a member that its own cluster had already removed. Forget the
-    /// [`Output::Yielded`], and start it again on the same data.
-    Resumes,
-    /// This member, which is in the state `auto`, gives up its id and no longer participates. Stop it, and run a
-    /// [`Joiner`](crate::survey::joiner::Joiner) in its place.
-    Retired {
-        /// The only cluster that the joiner may give up the data for.
-        cluster_id: u64,
-    },
     /// The state that clients see from now on. It precedes the responses that depend on it.
     Publish(Arc<Published>),
     /// A client has logged in with a simple token, on any member. This output precedes the first view that includes
@@ -73,11 +61,31 @@ pub enum Output {
         /// The compact revision.
         revision: i64,
     },
-    /// This member was removed from the cluster and no longer participates. The caller must stop it. In the state `auto`,
-    /// the output is [`Output::Retired`] instead.
+    /// The data directory ids to send in handshakes, and to check incoming handshakes against, from now on. This output
+    /// precedes the first view and the first message.
+    Directories(Arc<DirectoryCheck>),
+    /// Something has happened that an operator should know of.
+    Report(Report),
+    /// This member no longer participates. The caller ends its process, except after [`Stop::Yielded`].
+    Stop(Stop),
+}
+
+/// Why a member no longer participates.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Stop {
+    /// This member was removed from the cluster. In the state `auto`, the reason is [`Stop::Retired`] instead.
     Removed,
+    /// This member, which is in the state `auto`, gives up its id. Stop it, and run a
+    /// [`Joiner`](crate::survey::joiner::Joiner) in its place.
+    Retired {
+        /// The only cluster that the joiner may give up the data for.
+        cluster_id: u64,
+    },
+    /// This member has yielded to the force of a member that its own cluster had already removed. Forget the
+    /// [`Stop::Yielded`], and start it again on the same data.
+    Resumes,
     /// This member has applied an entry that the leader's log lacks, which means that other disks have lost
-    /// acknowledged writes. It no longer participates. Stop it and keep its disk, which may hold the only copy of those
+    /// acknowledged writes. Stop it and keep its disk, which may hold the only copy of those
     /// writes.
     Diverged {
         /// The leader.
@@ -86,7 +94,7 @@ pub enum Output {
         index: u64,
     },
     /// The leader lacks entries of this member that may be committed, and the two have recorded different data
-    /// directory ids for some member. This member no longer participates. Stop it and keep its disk.
+    /// directory ids for some member. Stop it and keep its disk.
     Disputed {
         /// The leader.
         leader: u64,
@@ -95,17 +103,28 @@ pub enum Output {
         /// The member that has had two directories.
         member: u64,
     },
-    /// The cluster knows this member by a different data directory id, so it has lost its data. It no longer
-    /// participates, and the caller must stop it.
+    /// The cluster knows this member by a different data directory id, so it has lost its data.
     LostDirectory {
         /// The directory id that the cluster has recorded.
         known: u64,
         /// The peer that reported the id, or `None` if it comes from the replicated state.
         peer: Option<u64>,
     },
-    /// The data directory ids to send in handshakes, and to check incoming handshakes against, from now on. This output
-    /// precedes the first view and the first message.
-    Directories(Arc<DirectoryCheck>),
+    /// An entry needs a damaged value, and there is no peer to ask.
+    ValueLost {
+        /// The index of the entry.
+        index: u64,
+        /// The revision that wrote the value.
+        revision: i64,
+    },
+    /// This member has yielded to another history. Store this with its data, and keep it running,
+    /// so that it can tell its operator and other processes.
+    Yielded(Box<Yielded>),
+}
+
+/// An event for the log and the metrics. It needs no other action.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Report {
     /// This leader withholds snapshots because its own state may be corrupt.
     SnapshotWithheld {
         /// The member that needs a snapshot.
@@ -130,13 +149,6 @@ pub enum Output {
     },
     /// An entry needs a damaged value that no peer has supplied. This member keeps asking, also for a snapshot.
     AwaitsValue {
-        /// The index of the entry.
-        index: u64,
-        /// The revision that wrote the value.
-        revision: i64,
-    },
-    /// An entry needs a damaged value, and there is no peer to ask. This member no longer participates. Stop it.
-    ValueLost {
         /// The index of the entry.
         index: u64,
         /// The revision that wrote the value.

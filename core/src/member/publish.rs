@@ -8,6 +8,7 @@ use super::Member;
 use crate::api::command::MemberAttributes;
 use crate::api::error::RequestError;
 use crate::api::response::MemberInfo;
+use crate::api::trouble::Trouble;
 use crate::member::Output;
 use crate::mvcc::leases::Leases;
 use crate::mvcc::store::LEASE_QUOTA_BYTES;
@@ -15,9 +16,7 @@ use crate::raft::membership::{MembershipConfig, learners};
 use crate::raft::metrics::RaftStatus;
 use crate::raft::state_machine::StateMachineData;
 use crate::raft::types::StoredMembership;
-use crate::state::State;
 use crate::state::published::Published;
-use crate::state::quota::{CHECKED_AT_APPLY_SINCE, Limit, Limits};
 
 /// The published facts that do not come from the keys.
 #[derive(PartialEq, Eq)]
@@ -30,6 +29,8 @@ struct Status {
     rejection: Option<RequestError>,
     has_yielded: bool,
     wal_stalled_for: Option<Duration>,
+    trouble: Option<Trouble>,
+    has_dropped_out: bool,
 }
 
 impl Status {
@@ -51,6 +52,8 @@ impl Status {
             rejection: published.rejection.clone(),
             has_yielded: published.has_yielded,
             wal_stalled_for: published.wal_stalled_for,
+            trouble: published.trouble,
+            has_dropped_out: published.has_dropped_out,
         }
     }
 }
@@ -71,14 +74,15 @@ impl Member {
         // Background compaction lowers the size.
         let bytes_in_use = kv.bytes_in_use() + LEASE_QUOTA_BYTES * kv.leases().len() as u64;
         let has_compacted =
-            !self.background_compaction.is_running() && bytes_in_use != old.bytes_in_use;
-        let has_discovered = self.member_discovery.take_changed(status.applied);
+            !self.storage.background_compaction.is_running() && bytes_in_use != old.bytes_in_use;
+        let has_discovered = self.cluster.member_discovery.take_changed(status.applied);
         let has_moved = kv.view.moves != old.view.moves;
         let is_same = !has_moved && !has_new_revision && !has_compacted && !has_discovered;
         if is_same && status == Status::of(old) {
             return;
         }
         status.assert_follows(old);
+        self.cx.assert_quorum();
         let view = state_machine.state.view();
         let list = |it: &StoredMembership| list_members(it.membership(), &view.members);
         let mut newest = list(&raft.membership);
@@ -105,7 +109,7 @@ impl Member {
             resident_value_bytes: kv.resident_value_bytes(),
             bytes_in_use,
             usage: state_machine.state.usage(),
-            limits: self.limits(&state_machine.state),
+            limits: state_machine.state.limits(),
             applied: status.applied,
             committed: status.committed,
             term: status.term,
@@ -114,6 +118,8 @@ impl Member {
             rejection: status.rejection,
             has_yielded: status.has_yielded,
             wal_stalled_for: status.wal_stalled_for,
+            trouble: status.trouble,
+            has_dropped_out: status.has_dropped_out,
             members,
             committed_members,
             compactions: Arc::clone(kv.compactions()),
@@ -126,7 +132,7 @@ impl Member {
     /// Adds the members and the peer URLs that others have named and the log does not list. Returns whether there are any.
     fn add_discovered(&self, members: &mut Vec<MemberInfo>, removed: &BTreeSet<u64>) -> bool {
         let listed = members.len();
-        for (id, urls) in self.member_discovery.discovered() {
+        for (id, urls) in self.cluster.member_discovery.discovered() {
             // The discovery forgets a removed member only later in this step.
             if !removed.contains(id) && members.iter().all(|member| member.id != *id) {
                 members.push(MemberInfo::unstarted(*id, urls.clone()));
@@ -134,7 +140,7 @@ impl Member {
         }
         let mut has_added = members.len() > listed;
         for member in members.iter_mut() {
-            if let Some(urls) = self.member_discovery.newer_urls(member.id) {
+            if let Some(urls) = self.cluster.member_discovery.newer_urls(member.id) {
                 member.peer_urls.clone_from(urls);
                 has_added = true;
             }
@@ -143,27 +149,13 @@ impl Member {
         has_added
     }
 
-    /// Below cluster version 3 no member may publish its backend quota, so each admits requests by its own.
-    fn limits(&self, state: &State) -> Limits {
-        let mut limits = state.limits();
-        if state.cluster().version < CHECKED_AT_APPLY_SINCE {
-            let (member, own) = (self.cx.id, self.cx.config.attributes.as_ref());
-            let bytes = own.map_or(0, |it| it.backend_quota_bytes);
-            limits.backend = (bytes > 0).then_some(Limit { member, bytes });
-        }
-        limits
-    }
-
     fn status(
         &self,
         raft: &RaftStatus,
         leader: Option<u64>,
         state_machine: &StateMachineData,
     ) -> Status {
-        let last_applied = state_machine.last_applied;
-        let applied = last_applied.map_or(0, |id| id.index());
-        let has_applied_term =
-            last_applied.is_some_and(|id| id.committed_leader_id().term == raft.term);
+        let applied = state_machine.applied().unwrap_or(0);
         let is_alone =
             |it: &StoredMembership| it.membership().nodes().map(|(id, _)| *id).eq([self.cx.id]);
         Status {
@@ -175,11 +167,13 @@ impl Member {
             reads_need_no_quorum: is_alone(&raft.membership)
                 && is_alone(&state_machine.membership)
                 && leader == Some(self.cx.id)
-                && has_applied_term
-                && !self.corruption_check.is_corrupt(),
+                && state_machine.has_applied_term(raft.term)
+                && !self.cluster.corruption_check.is_corrupt(),
             rejection: self.error_for_all_clients(&raft.membership, leader),
-            has_yielded: self.survey.has_yielded(),
-            wal_stalled_for: self.wal_stall.stalled_for(self.cx.now),
+            has_yielded: self.cluster.survey.has_yielded(),
+            wal_stalled_for: self.storage.wal_stall.stalled_for(self.cx.now),
+            trouble: self.cluster.drop_out.trouble(),
+            has_dropped_out: self.cluster.drop_out.refuses_clients(),
         }
     }
 
@@ -189,13 +183,13 @@ impl Member {
         newest: &StoredMembership,
         leader: Option<u64>,
     ) -> Option<RequestError> {
-        if self.corruption_check.is_confirmed() {
+        if self.cluster.corruption_check.is_confirmed() {
             return Some(RequestError::Corrupt);
         }
         let is_listed = || newest.membership().get_node(&self.cx.id).is_some();
-        let may_be_removed =
-            self.member_discovery.may_be_removed() || newest.log_id().is_some() && !is_listed();
-        (self.survey.has_yielded() || leader.is_none() && may_be_removed)
+        let may_be_removed = self.cluster.member_discovery.may_be_removed()
+            || newest.log_id().is_some() && !is_listed();
+        (self.cluster.survey.has_yielded() || leader.is_none() && may_be_removed)
             .then_some(RequestError::Stopped)
     }
 }

@@ -1,19 +1,60 @@
-//! Routes each client request to the protocol that handles it, or rejects it.
+//! The protocols that serve the requests of clients, and the routing of each request to one of them.
 //!
 //! A request gets its deadline from `Context::request_deadline` and exactly one response through `Context::respond`.
 //! Its protocol owns it in between. Only that protocol knows whether an expired request may still take effect, which
 //! the error must tell the client.
 
+pub mod admission;
+pub(super) mod leader_transfer;
+pub(super) mod lease_requests;
+pub(super) mod lessor;
+pub(super) mod lock_keys;
+pub(super) mod membership_change;
+pub mod membership_rules;
+pub(super) mod pending_proposals;
+pub(super) mod proposals;
+pub(super) mod read_index;
+pub(super) mod request_numbers;
+
+use leader_transfer::LeaderTransfer;
+use lease_requests::LeaseRequests;
+use lock_keys::{LockKeys, LockProposal};
+use membership_change::MembershipChanges;
+use pending_proposals::Proposer;
+use proposals::Proposals;
+use read_index::ReadIndex;
+
 use super::Member;
-use super::lock_keys::LockProposal;
-use super::pending_proposals::Proposer;
-use crate::api::command::Command;
+use crate::api::command::{Command, Request};
 use crate::api::error::RequestError;
 use crate::api::request::ClientRequest;
 use crate::api::response::CommandResponse;
+use crate::config::MemberConfig;
 
-/// The error of a member whose log is stalled. Clients know that nothing was done, and that another member may serve them.
+/// The error of a member whose log is stalled, or that has dropped out. Clients know that nothing was done, and that another member may serve them.
 const STALLED: RequestError = RequestError::NotLeader { leader: None };
+
+pub(super) struct RequestProtocols {
+    pub(super) proposals: Proposals,
+    pub(super) read_index: ReadIndex,
+    pub(super) lease_requests: LeaseRequests,
+    pub(super) lock_keys: LockKeys,
+    pub(super) membership_changes: MembershipChanges,
+    pub(super) leader_transfer: LeaderTransfer,
+}
+
+impl RequestProtocols {
+    pub(super) fn new(config: &MemberConfig) -> Self {
+        Self {
+            proposals: Proposals::new(config.incarnation),
+            read_index: ReadIndex::new(config.incarnation),
+            lease_requests: LeaseRequests::new(config),
+            lock_keys: LockKeys::default(),
+            membership_changes: MembershipChanges::default(),
+            leader_transfer: LeaderTransfer::default(),
+        }
+    }
+}
 
 impl Member {
     /// Gives each request to its protocol, or rejects it.
@@ -28,29 +69,38 @@ impl Member {
             match request {
                 ClientRequest::Propose(command) => {
                     let client = Proposer::Client(token);
-                    if let Err(error) = self.proposals.handle_request(cx, client, command, false) {
+                    if let Err(error) = self
+                        .requests
+                        .proposals
+                        .handle_request(cx, client, command, false)
+                    {
                         cx.respond(token, Err(error));
                     }
                 }
                 ClientRequest::Lock(request) => {
-                    let proposal = self.lock_keys.handle_request(token, *request);
+                    let proposal = self.requests.lock_keys.handle_request(token, *request);
                     self.propose_for_lock(proposal);
                 }
-                ClientRequest::Lease(kind) => self.lease_requests.handle_request(cx, token, kind),
+                ClientRequest::Lease(kind) => {
+                    self.requests.lease_requests.handle_request(cx, token, kind)
+                }
                 ClientRequest::ReadIndex => reads.push(token),
-                ClientRequest::ChangeMembership(change) => {
-                    self.membership_changes.handle_request(cx, token, change)
-                }
+                ClientRequest::ChangeMembership(change) => self
+                    .requests
+                    .membership_changes
+                    .handle_request(cx, token, change),
                 ClientRequest::TransferLeader(to) => {
-                    self.leader_transfer.handle_transfer(cx, token, to)
+                    self.requests.leader_transfer.handle_transfer(cx, token, to)
                 }
-                ClientRequest::StepDown => self.leader_transfer.handle_step_down(cx, token),
-                ClientRequest::Defragment => self.checkpoints.handle_defragment(cx, token),
+                ClientRequest::StepDown => {
+                    self.requests.leader_transfer.handle_step_down(cx, token)
+                }
+                ClientRequest::Defragment => self.storage.checkpoints.handle_defragment(token),
             }
         }
         self.confirm_lease_requests();
         if !reads.is_empty() {
-            self.read_index.handle_reads(&mut self.cx, reads);
+            self.requests.read_index.handle_reads(&mut self.cx, reads);
         }
     }
 
@@ -59,22 +109,34 @@ impl Member {
     fn rejection(&self, request: &ClientRequest) -> Option<RequestError> {
         match request {
             _ if self.is_stopped => Some(RequestError::Stopped),
+            // The operator of a single member that has lost its files must be able to save a snapshot.
+            ClientRequest::Propose(it) if is_login(it) && self.is_last_copy() => None,
             ClientRequest::Propose(_) | ClientRequest::Lock(_) => self.write_rejection(),
-            ClientRequest::ReadIndex if self.corruption_check.is_corrupt() => {
+            ClientRequest::ReadIndex if self.cluster.corruption_check.is_corrupt() => {
                 Some(RequestError::Corrupt)
             }
-            ClientRequest::Lease(_) if self.is_stalled_without_leader() => Some(STALLED),
+            ClientRequest::ChangeMembership(_) if self.cluster.drop_out.refuses_clients() => {
+                Some(STALLED)
+            }
+            ClientRequest::Lease(_) if self.is_cut_off() => Some(STALLED),
             _ => None,
         }
     }
 
+    /// Whether this member has lost its files and still leads, because the others are no quorum. It keeps reading, and renews
+    /// leases, so that a snapshot has their keys.
+    fn is_last_copy(&self) -> bool {
+        self.cluster.drop_out.has_lost_files() && self.cx.is_leader()
+    }
+
     fn write_rejection(&self) -> Option<RequestError> {
-        if self.corruption_check.is_corrupt() {
+        if self.cluster.corruption_check.is_corrupt() {
             return Some(RequestError::Corrupt);
         }
         // After a short stall a write still succeeds, and few clients repeat one that has failed.
-        let (stall, now) = (&self.wal_stall, self.cx.now);
-        (stall.blocks_raft(now) || stall.is_hung(now)).then_some(STALLED)
+        let (stall, now) = (&self.storage.wal_stall, self.cx.now);
+        (stall.blocks_raft(now) || stall.is_hung(now) || self.cluster.drop_out.refuses_clients())
+            .then_some(STALLED)
     }
 
     /// Proposes a write or a cleanup of a lock key. It is rejected whenever a client's write would be.
@@ -83,7 +145,7 @@ impl Member {
         let awaits_result = matches!(proposal, LockProposal::Write(_));
         let proposer = Proposer::LockKeys(Box::new(proposal.clone()));
         let error = self.write_rejection().or_else(|| {
-            let proposals = &mut self.proposals;
+            let proposals = &mut self.requests.proposals;
             let queued = proposals.handle_request(&self.cx, proposer, command, awaits_result);
             queued.err()
         });
@@ -97,21 +159,35 @@ impl Member {
         proposal: LockProposal,
         result: Result<CommandResponse, RequestError>,
     ) {
-        if let Some(next) = self.lock_keys.handle_result(&mut self.cx, proposal, result) {
+        if let Some(next) = self
+            .requests
+            .lock_keys
+            .handle_result(&mut self.cx, proposal, result)
+        {
             self.propose_for_lock(next);
         }
     }
 
     /// Rejects the reads that would have to wait for a stalled disk, so that their clients can try another member.
     pub(super) fn reject_stalled_reads(&mut self) {
-        if self.is_stalled_without_leader() {
-            self.read_index.reject_reads(&mut self.cx, &STALLED, true);
-        } else if self.wal_stall.stops_replication(self.cx.now) && !self.cx.is_leader() {
-            self.read_index.reject_reads(&mut self.cx, &STALLED, false);
+        if self.is_cut_off() {
+            self.requests
+                .read_index
+                .reject_reads(&mut self.cx, &STALLED, true);
+        } else if self.storage.wal_stall.stops_replication(self.cx.now) && !self.cx.is_leader() {
+            self.requests
+                .read_index
+                .reject_reads(&mut self.cx, &STALLED, false);
         }
     }
 
-    fn is_stalled_without_leader(&self) -> bool {
+    /// Whether this member cannot expect to hear of any new entry.
+    fn is_cut_off(&self) -> bool {
         self.cx.published.wal_stalled_for.is_some() && self.cx.leader().is_none()
+            || self.cx.published.has_dropped_out && !self.is_last_copy()
     }
+}
+
+fn is_login(command: &Command) -> bool {
+    matches!(command.request(), Request::Login(_))
 }

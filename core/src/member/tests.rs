@@ -1,5 +1,7 @@
 //! Whole members on a simulated network and disk. There are no sockets, and the clock jumps to the next timeout.
 
+use std::sync::Arc;
+
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
@@ -13,11 +15,10 @@ use crate::api::lease::LeaseResponse;
 use crate::api::response::{CommandResponse, MemberInfo};
 use crate::config::AutoCompaction;
 use crate::raft::disk_op::DiskOp;
-use crate::raft::layout;
 use crate::raft::message::{Body, Forwarded, MessageKind, PeerMessage};
 use crate::raft::network::{Reply, Request as PeerRequest};
 use crate::raft::types::{Entry, LogId, Vote};
-use crate::raft::{RecoveredLog, position_of};
+use crate::raft::{RecoveredLog, layout, position_of};
 use crate::storage::checkpoint::{self, Encoder};
 use crate::storage::directories::Directories;
 use crate::storage::wal::Record;
@@ -176,11 +177,11 @@ fn settings(id: u64, of: u64, incarnation: u32) -> MemberConfig {
     }
 }
 
-/// A message of a peer that names no data directory.
+/// A message of a peer whose data directory has the usual id.
 fn from_peer(from: u64, message: PeerMessage) -> Input {
     Input::Peer {
         from,
-        directory: 0,
+        directory: from,
         message,
     }
 }
@@ -286,7 +287,7 @@ impl Cluster {
             let directory = self
                 .members
                 .get(&from)
-                .map_or(0, |it| it.cx.config.directory_id);
+                .map_or(from, |it| it.cx.config.directory_id);
             match self.members.get_mut(&to) {
                 Some(member) if !lost => member.handle(
                     now,
@@ -396,20 +397,28 @@ impl Cluster {
                 }
                 Output::Send { to, message } => self.send(id, to, message),
                 Output::Response { token, result } => self.record_response(id, token, result),
-                Output::Removed => self.removed.push(id),
-                Output::Diverged { .. } | Output::Disputed { .. } => self.diverged.push(id),
-                Output::LostDirectory { .. } => self.lost_directory.push(id),
-                Output::SnapshotWithheld { target, differs } => {
-                    self.withheld.push((target, differs))
+                Output::Stop(Stop::Removed) => self.removed.push(id),
+                Output::Stop(Stop::Diverged { .. } | Stop::Disputed { .. }) => {
+                    self.diverged.push(id)
                 }
-                Output::Directories(_) | Output::LockKeyCleanupFailed(_) | Output::Findings(_) => {}
-                Output::LearnerPromoted(learner) => self.promoted.push(learner),
-                Output::Corrupt { .. } => self.corrupt.push(id),
-                Output::CorruptionCleared => self.corruption_cleared.push(id),
+                Output::Stop(Stop::LostDirectory { .. }) => self.lost_directory.push(id),
+                Output::Report(report) => self.record_report(id, report),
+                Output::Directories(_) | Output::Findings(_) => {}
                 _ => unreachable!("all values and entries are in memory"),
             }
         }
         busy
+    }
+
+    fn record_report(&mut self, id: u64, report: Report) {
+        match report {
+            Report::SnapshotWithheld { target, differs } => self.withheld.push((target, differs)),
+            Report::LockKeyCleanupFailed(_) => {}
+            Report::LearnerPromoted(learner) => self.promoted.push(learner),
+            Report::Corrupt { .. } => self.corrupt.push(id),
+            Report::CorruptionCleared => self.corruption_cleared.push(id),
+            _ => unreachable!("all values are in memory"),
+        }
     }
 
     /// The position of a random message.

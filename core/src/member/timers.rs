@@ -59,15 +59,17 @@ pub enum Timer {
     Survey,
     /// The result of this member's copy check is proposed again.
     CopyCheck,
+    /// Apply has waited so long for the disk that this member is stalled, or has trouble.
+    ApplyStall,
 }
 
 impl Member {
     /// The time of the next timeout, and the timer that causes it.
     pub fn next_timer(&self) -> Option<(Duration, Timer)> {
         if self.is_stopped {
-            let at = self.survey.deadline(&self.cx);
+            let at = self.cluster.survey.deadline(&self.cx);
             return at
-                .filter(|_| self.survey.has_yielded())
+                .filter(|_| self.cluster.survey.has_yielded())
                 .zip(Some(Timer::Survey));
         }
         let timers = self.timers().into_iter();
@@ -75,43 +77,65 @@ impl Member {
         set.min_by_key(|(at, _)| *at)
     }
 
-    fn timers(&self) -> [(Timer, Option<Duration>); 26] {
+    fn timers(&self) -> [(Timer, Option<Duration>); 27] {
         let cx = &self.cx;
         let raft = cx.executor.next_deadline().map(|at| at.to_epoch());
         let raft_tasks = (!cx.executor.is_idle()).then_some(cx.now);
         [
             (Timer::Raft, raft),
             (Timer::RaftTasks, raft_tasks),
-            (Timer::ProposalTimeout, self.proposals.deadline()),
-            (Timer::ProposalForwarding, self.proposals.send_at(cx)),
-            (Timer::CheckQuorum, self.check_quorum.deadline()),
-            (Timer::Election, self.election_timer.deadline(cx)),
-            (Timer::ReadIndex, self.read_index.deadline(cx)),
+            (Timer::ProposalTimeout, self.requests.proposals.deadline()),
+            (
+                Timer::ProposalForwarding,
+                self.requests.proposals.send_at(cx),
+            ),
+            (Timer::CheckQuorum, self.cluster.check_quorum.deadline()),
+            (Timer::Election, self.cluster.election_timer.deadline(cx)),
+            (Timer::ReadIndex, self.requests.read_index.deadline(cx)),
             (
                 Timer::BackgroundCompaction,
-                self.background_compaction.deadline(),
+                self.storage.background_compaction.deadline(),
             ),
-            (Timer::Leases, self.lease_requests.deadline(cx)),
-            (Timer::AutoCompaction, self.auto_compactor.deadline()),
+            (Timer::Leases, self.requests.lease_requests.deadline(cx)),
+            (
+                Timer::AutoCompaction,
+                self.storage.auto_compactor.deadline(),
+            ),
             (
                 Timer::MembershipChange,
-                self.membership_changes.deadline(cx),
+                self.requests.membership_changes.deadline(cx),
             ),
-            (Timer::LeaderTransfer, self.leader_transfer.deadline()),
-            (Timer::SnapshotInstall, self.snapshot_install.deadline()),
-            (Timer::SnapshotCheck, self.snapshot_check.deadline()),
-            (Timer::MemberDiscovery, self.member_discovery.deadline(cx)),
-            (Timer::CorruptionCheck, self.corruption_check.deadline(cx)),
-            (Timer::WalStall, self.wal_stall.deadline(cx.now)),
-            (Timer::Attributes, self.attributes.deadline()),
-            (Timer::LearnerPromotion, self.learner_promotion.deadline()),
-            (Timer::LockKeyCleanup, self.lock_keys.deadline()),
-            (Timer::Eviction, self.eviction.deadline()),
-            (Timer::Checkpoint, self.checkpoints.deadline()),
-            (Timer::ValueRepair, self.value_repair.deadline()),
-            (Timer::Reconciler, self.reconciler.deadline()),
-            (Timer::Survey, self.survey.deadline(cx)),
-            (Timer::CopyCheck, self.copy_check.deadline()),
+            (
+                Timer::LeaderTransfer,
+                self.requests.leader_transfer.deadline(),
+            ),
+            (
+                Timer::SnapshotInstall,
+                self.storage.snapshot_install.deadline(),
+            ),
+            (Timer::SnapshotCheck, self.cluster.snapshot_check.deadline()),
+            (
+                Timer::MemberDiscovery,
+                self.cluster.member_discovery.deadline(cx),
+            ),
+            (
+                Timer::CorruptionCheck,
+                self.cluster.corruption_check.deadline(cx),
+            ),
+            (Timer::WalStall, self.storage.wal_stall.deadline(cx.now)),
+            (Timer::Attributes, self.cluster.attributes.deadline()),
+            (
+                Timer::LearnerPromotion,
+                self.cluster.learner_promotion.deadline(),
+            ),
+            (Timer::LockKeyCleanup, self.requests.lock_keys.deadline()),
+            (Timer::Eviction, self.storage.eviction.deadline()),
+            (Timer::Checkpoint, self.storage.checkpoints.deadline()),
+            (Timer::ValueRepair, self.storage.value_repair.deadline()),
+            (Timer::Reconciler, self.cluster.reconciler.deadline()),
+            (Timer::Survey, self.cluster.survey.deadline(cx)),
+            (Timer::CopyCheck, self.cluster.copy_check.deadline()),
+            (Timer::ApplyStall, self.cluster.drop_out.deadline(cx)),
         ]
     }
 }

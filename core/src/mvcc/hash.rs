@@ -2,7 +2,7 @@
 
 use metastore_proto::etcdserverpb::HashKvResponse;
 
-use super::encoding::Sink;
+use super::response::encoding::Sink;
 use super::{Record, Store, View, header, stored};
 use crate::api::error::KvError;
 use crate::api::key::KeyRange;

@@ -7,10 +7,10 @@ use metastore_proto::etcdserverpb::{RangeRequest, RangeResponse};
 use metastore_proto::mvccpb::KeyValue;
 
 use super::View;
-use super::encoding::Fields;
 use super::keyspace::Keyspace;
 use super::record::Record;
-use super::value_order;
+use super::response::encoding::Fields;
+use super::values::value_order;
 use crate::api::error::KvError;
 use crate::api::key::KeyRange;
 use crate::mvcc::work::Work;

@@ -8,13 +8,12 @@ use metastore_proto::etcdserverpb::{
 };
 
 use super::compaction::CompactionCursor;
-use super::eviction::Residency;
 use super::hash::Compaction;
 use super::keyspace::Keyspace;
 use super::operations::Operations;
-use super::record::Record;
-use super::record::RecordPacker;
+use super::record::{Record, RecordPacker};
 use super::usage::Usage;
+use super::values::eviction::Residency;
 use super::view::{FIRST_REVISION, NEVER_COMPACTED};
 use super::write::Write;
 use super::{Changes, PrefixSizes, View, header};

@@ -6,8 +6,8 @@ use metastore_proto::etcdserverpb::{
     Compare, RangeRequest, RequestOp, ResponseHeader, ResponseOp, TxnRequest, TxnResponse,
 };
 
-use super::file_set::Wait;
-use super::piece::Load;
+use super::response::piece::Load;
+use super::values::file_set::Wait;
 use crate::api::error::KvError;
 use crate::mvcc::work::Work;
 use crate::mvcc::write::{Write, count_delete, count_put};

@@ -7,12 +7,12 @@ use metastore_proto::mvccpb::KeyValue;
 
 use super::event_log::EventLog;
 use super::events::Events;
-use super::file_set::FileSet;
 use super::hash::Compaction;
 use super::history::History;
 use super::keyspace::Keyspace;
-use super::range_stream::RangeStream;
 use super::record::Record;
+use super::response::range_stream::RangeStream;
+use super::values::file_set::FileSet;
 use super::work::Work;
 use crate::api::error::KvError;
 use crate::api::key::KeyRange;

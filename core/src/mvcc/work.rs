@@ -11,9 +11,9 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use super::file_set::{Damage, ValueError, Wait};
-use super::missing_values::ComparedValues;
 use super::record::Record;
+use super::values::file_set::{Damage, ValueError, Wait};
+use super::values::missing_values::ComparedValues;
 use super::view::View;
 use crate::api::error::KvError;
 use crate::sizes::Size;
@@ -29,6 +29,8 @@ pub struct Work {
     wait: Option<Wait>,
     pub(crate) compared: Option<Box<ComparedValues>>,
     damage: Option<Box<Damage>>,
+    /// Whether a compare costs the whole of a long value. It is false for the entries below cluster version 8.
+    pub(crate) counts_whole_values: bool,
 }
 
 impl Work {
@@ -78,6 +80,7 @@ impl Work {
             wait: Some(Wait::Never),
             compared: None,
             damage: None,
+            counts_whole_values: true,
         }
     }
 

@@ -2,12 +2,12 @@
 //! fairly among its clients.
 
 use metastore_proto::etcdserverpb::TxnRequest;
-use metastore_proto::etcdserverpb::compare::TargetUnion;
+use metastore_proto::etcdserverpb::compare::{CompareTarget, TargetUnion};
 use metastore_proto::etcdserverpb::request_op::Request as Op;
 
 use super::work::Work;
 use super::write::{count_delete, count_put};
-use super::{View, range};
+use super::{INLINE_BYTES_MAX, View, range};
 use crate::api::command::Request;
 use crate::api::error::KvError;
 use crate::api::key::KeyRange;
@@ -40,6 +40,12 @@ impl View {
             };
             if let Some(TargetUnion::Value(value)) = &compare.target_union {
                 work.add(keys * Work::for_bytes(value.len() as u64))?;
+            }
+            if compare.target == CompareTarget::Value as i32 {
+                let records = self.newest_retained(KeyRange::new(&compare.key, &compare.range_end));
+                for record in records.filter(|it| it.value_len() > INLINE_BYTES_MAX) {
+                    work.add(Work::for_bytes(record.value_len() as u64))?;
+                }
             }
         }
         for operation in txn.success.iter().chain(&txn.failure) {

@@ -5,7 +5,7 @@
 //! interval, and succeeds if the peer has answered any heartbeat since the last one ended.
 //!
 //! This overstates how fresh the contact is, so openraft's leader lease proves nothing. No read or lease relies on it; see
-//! `member/read_index/quorum_check.rs`. A heartbeat also never advances the replication progress.
+//! `member/requests/read_index/quorum_check.rs`. A heartbeat also never advances the replication progress.
 
 use std::future::poll_fn;
 use std::pin::Pin;

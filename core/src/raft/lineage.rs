@@ -44,6 +44,38 @@ pub(crate) fn unapplied(log: &LogStorage, data: &StateMachineData) -> Unapplied 
     }
 }
 
+/// The cluster version at the end of a log. `metadata` is that of its checkpoint, if it has one. `None` if no member has
+/// published its version yet.
+///
+/// # Errors
+/// If the metadata cannot be decoded.
+pub fn cluster_version_of(
+    log: &RecoveredLog,
+    metadata: Option<&[u8]>,
+) -> Result<Option<u32>, BadMetadata> {
+    let (state, _) = metadata
+        .map(decode_metadata)
+        .transpose()?
+        .unwrap_or_default();
+    let mut versions =
+        BTreeMap::from_iter(state.members.iter().map(|it| (it.member_id, it.version)));
+    let mut version = (!versions.is_empty()).then_some(state.cluster.version);
+    for entry in log
+        .entries
+        .iter()
+        .filter(|it| Some(it.log_id()) > log.purged)
+    {
+        if let EntryPayload::Membership(next) = &entry.payload {
+            versions.retain(|id, _| next.get_node(id).is_some());
+        }
+        if let Some(Request::Publish(it)) = request(entry) {
+            versions.insert(it.member_id, it.version);
+        }
+        version = version.max(versions.values().copied().min());
+    }
+    Ok(version)
+}
+
 /// Describes a member that has not started, as of the end of its log. `metadata` is that of its checkpoint, if it has one.
 /// The caller fills in the member, the cluster id and the list.
 ///

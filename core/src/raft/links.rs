@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::flow_control::RoundTrip;
+use super::message::Notice;
 
 /// The link to one peer.
 #[derive(Debug, Clone, Copy, Default)]
@@ -14,6 +15,15 @@ pub(crate) struct Link {
     pub(crate) progressed_at: Duration,
     /// How often the peer has said that it follows this leader, and that its replies wait for its disk.
     pub(crate) stall_notices: u64,
+    /// What the peer has last said about its trouble, and until when that counts.
+    pub(crate) notice: Option<(Notice, Duration)>,
+}
+
+impl Link {
+    /// The peer's notice, if it still counts.
+    pub(crate) fn notice_at(&self, now: Duration) -> Option<Notice> {
+        self.notice.filter(|it| now < it.1).map(|it| it.0)
+    }
 }
 
 /// The links by member id.

@@ -71,6 +71,10 @@ impl LogCompaction {
         }
     }
 
+    pub(crate) fn set_limits(&mut self, limits: MemberLimits) {
+        self.limits = limits;
+    }
+
     /// The approximate size of the entries in memory, in bytes.
     pub(crate) fn log_bytes(&self) -> usize {
         self.log.memory_bytes()

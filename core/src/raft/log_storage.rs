@@ -23,7 +23,7 @@ use super::layout::{self, Layout};
 use super::outbox::SharedOutbox;
 use super::types::{Entry, LogId, TypeConfig, Vote};
 use crate::api::command::Command;
-use crate::mvcc::missing_values::for_each_put;
+use crate::mvcc::values::missing_values::for_each_put;
 use crate::mvcc::{Store, View};
 use crate::storage::codec;
 use crate::storage::wal::Record;
@@ -93,6 +93,14 @@ impl LogStorage {
         let (log, outbox) = (self.log.borrow(), self.outbox.borrow());
         let mut at = log.range(id.index(), id.index().saturating_add(1));
         at.any(|it| it.entry.log_id() == id && !outbox.is_confirmed(it.ticket))
+    }
+
+    /// Whether this process has appended the entry at this position as the leader with the id `own`, and still has that vote.
+    pub(super) fn has_led(&self, own: u64, id: LogId) -> bool {
+        let log = self.log.borrow();
+        let mut at = log.range(id.index(), id.index().saturating_add(1));
+        log.vote == Some(Vote::new_committed(id.committed_leader_id().term, own))
+            && at.any(|it| it.entry.log_id() == id && it.ticket != 0)
     }
 
     /// The log id at `index`, if that entry is in memory or was the last one purged.
@@ -415,7 +423,14 @@ impl RaftLogStorage<TypeConfig> for LogStorage {
             vote.leader_id.term >= self.voted_term(),
             "the term never goes back"
         );
-        self.log.borrow_mut().vote = Some(*vote);
+        let before = self.log.borrow_mut().vote.replace(*vote);
+        // A committed vote is no vote of this member. It names the candidate that has won.
+        let is_second =
+            |it: Vote| it.leader_id.term == vote.leader_id.term && it.leader_id != vote.leader_id;
+        assert!(
+            vote.committed || !before.is_some_and(|it| it.leader_id.term > 0 && is_second(it)),
+            "a member votes for one candidate in a term"
+        );
         let durable = self
             .outbox
             .borrow_mut()
@@ -493,7 +508,7 @@ impl RaftLogStorage<TypeConfig> for LogStorage {
             keep >= first,
             "entries below the checkpoint are committed and never truncated"
         );
-        // `member/divergence.rs` has refused a leader that lacks one of them.
+        // `member/cluster/divergence.rs` has refused a leader that lacks one of them.
         assert!(
             keep >= log.committed.next_index(),
             "no committed entry is truncated"

@@ -12,6 +12,7 @@ use crate::api::command::Command;
 use crate::api::error::RequestError;
 use crate::api::lease::{LeaseRequest, LeaseResponse};
 use crate::api::membership::MembershipChange;
+use crate::state::quota::{Limits, Usage};
 
 /// Larger lease responses are sent behind heartbeats. An approximate size in bytes.
 const URGENT_BYTES_MAX: usize = 256 << 10;
@@ -102,6 +103,28 @@ pub(crate) enum Forwarded {
         index: u64,
         result: Result<(), RequestError>,
     },
+    /// Follows a heartbeat while the sender has trouble, or waits for its disk. From cluster version 8.
+    Notice(Notice),
+    /// From the leader of this term, after a notice and before a snapshot. From cluster version 8.
+    Outlook { term: u64, outlook: Outlook },
+}
+
+/// What a member that a quorum should not count on still takes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Notice {
+    pub(crate) takes_entries: bool,
+    /// Whether it asks for a snapshot, although it takes no entries.
+    pub(crate) wants_snapshot: bool,
+}
+
+/// What a member needs to know to drop out or to return.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Outlook {
+    /// Whether the other voters that answer the leader and have no trouble are a quorum.
+    pub(crate) has_quorum: bool,
+    /// Those of the leader's state.
+    pub(crate) usage: Usage,
+    pub(crate) limits: Limits,
 }
 
 /// The lessor's responses, by the number of the request.
@@ -368,6 +391,8 @@ impl fmt::Display for Forwarded {
                 write!(f, "end of a change at {index}: {result:?}")
             }
             Self::LeaseResponses(answers) => write!(f, "{} answers about leases", answers.len()),
+            Self::Notice(notice) => write!(f, "{notice:?}"),
+            Self::Outlook { term, outlook } => write!(f, "in term {term}: {outlook:?}"),
         }
     }
 }

@@ -16,7 +16,7 @@ use openraft::raft::{
 use openraft::{AnyError, RaftNetworkFactory, RaftNetworkV2};
 use serde::{Deserialize, Serialize};
 
-use super::append_stream::AppendStream;
+use super::append_stream::{self, AppendStream};
 use super::heartbeats::Heartbeats;
 use super::layout;
 use super::openraft_config::INSTALL_TIMEOUT_MS;
@@ -49,9 +49,9 @@ pub(crate) enum Request {
     Compare(Vec<StateDigest>),
     /// Asks for the member list. A sender that was removed gets `Reply::Removed` instead.
     ListMembers,
-    /// Asks for the values of these evicted records, because the sender's are damaged. From cluster version 4.
+    /// Asks for the values of these evicted records, because the sender's are damaged.
     Values(Vec<Record>),
-    /// Asks the leader for a snapshot, because the sender lacks a value for the entry at this index. From cluster version 4.
+    /// Asks the leader for a snapshot, because the sender lacks a value for the entry at this index.
     Snapshot(u64),
 }
 
@@ -147,6 +147,19 @@ impl PeerClient {
         call.await
             .map_err(|error| unreachable_peer(error.to_string()))
     }
+
+    /// Returns a function that records what the result of an append acknowledges.
+    fn recorder(&self) -> impl Fn(&append_stream::Appended) + use<> {
+        let (outbox, peer) = (Rc::clone(&self.outbox), self.target);
+        move |result| {
+            if let Ok(Ok(Some(last))) = result {
+                outbox
+                    .borrow_mut()
+                    .acknowledgements
+                    .record(peer, last.index());
+            }
+        }
+    }
 }
 
 pub(super) fn unreachable_peer(reason: String) -> Unreachable<TypeConfig> {
@@ -158,7 +171,7 @@ pub(super) fn mismatched() -> Unreachable<TypeConfig> {
 }
 
 /// The results of a stream of appends, in order.
-type Appended<'s> = BoxStream<'s, Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>>;
+type Appended<'s> = BoxStream<'s, append_stream::Appended>;
 
 impl RaftNetworkV2<TypeConfig> for PeerClient {
     type SnapshotData = SnapshotData;
@@ -170,7 +183,11 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
     ) -> Result<AppendResult<TypeConfig>, RPCError<TypeConfig>> {
         let (prev, last) = (rpc.prev_log_id, rpc.last_log_id());
         match self.call(Request::Append(rpc)).await? {
-            Reply::Append(reply) => Ok(reply.into_result(prev, last).ok_or_else(mismatched)?),
+            Reply::Append(reply) => {
+                let result = Ok(reply.into_result(prev, last).ok_or_else(mismatched)?);
+                self.recorder()(&result);
+                result
+            }
             _ => Err(mismatched().into()),
         }
     }
@@ -205,14 +222,18 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
     where
         S: Stream<Item = Append> + OptionalSend + Unpin + 'static,
     {
+        let record = self.recorder();
         // openraft passes a heartbeat as a stream of one request, and replication as one of unknown length.
         if input.size_hint() == (1, Some(1)) {
-            let reply: Appended<'s> = Box::pin(stream::once(async move {
-                let request = input.next().await.ok_or_else(mismatched)?;
-                self.heartbeats
-                    .send(&self.outbox, self.target, request)
-                    .await
-            }));
+            let reply: Appended<'s> = Box::pin(
+                stream::once(async move {
+                    let request = input.next().await.ok_or_else(mismatched)?;
+                    self.heartbeats
+                        .send(&self.outbox, self.target, request)
+                        .await
+                })
+                .inspect(record),
+            );
             return Box::pin(std::future::ready(Ok(reply)));
         }
         let stream = AppendStream::new(
@@ -223,7 +244,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
             self.limits.append_bytes,
             input,
         );
-        let stream: Appended<'s> = Box::pin(stream);
+        let stream: Appended<'s> = Box::pin(stream.inspect(record));
         Box::pin(std::future::ready(Ok(stream)))
     }
 
@@ -243,7 +264,12 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
             install_timeout: option.hard_ttl(),
             chunk_bytes: self.limits.chunk_bytes,
         };
-        snapshot_send::send(&sender, vote, snapshot, cancel).await
+        let response = snapshot_send::send(&sender, vote, snapshot, cancel).await?;
+        self.outbox
+            .borrow_mut()
+            .acknowledgements
+            .record(self.target, index);
+        Ok(response)
     }
 
     /// openraft counts all failures since the last success, and pauses for half a second after the end of the series.

@@ -16,6 +16,7 @@ use openraft::type_config::TypeConfigExt;
 use openraft::type_config::alias::{OneshotReceiverOf, OneshotSenderOf};
 use openraft::type_config::async_runtime::OneshotSender;
 
+use super::acknowledgements::Acknowledgements;
 use super::disk_op::DiskReply;
 use super::links::{Link, Links};
 use super::message::{Body, PeerMessage};
@@ -75,6 +76,7 @@ pub(crate) struct Outbox {
     /// The time of the current step.
     pub(crate) now: Duration,
     pub(crate) links: Links,
+    pub(crate) acknowledgements: Acknowledgements,
     pub(crate) transfers: super::transfers::Transfers,
     next_call: u64,
     snapshot_requests: VecDeque<SnapshotRequest>,

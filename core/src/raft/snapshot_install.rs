@@ -26,10 +26,10 @@ use super::network::Reply;
 use super::outbox::SharedOutbox;
 use super::runtime::Mutex;
 use super::snapshot_receive::snapshot_reply;
-use super::state_machine::{StateMachineData, checkpoint_from};
+use super::state_machine::{StateMachineData, describe};
 use super::types::{LogId, Raft, Snapshot, TypeConfig, Vote};
 use crate::config::ValueConfig;
-use crate::state::cluster::VALUE_FILES_SINCE;
+use crate::state::checkpoint::Checkpoint;
 
 /// The pause before a failed write of a snapshot is repeated. The disk may have room again soon.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -137,10 +137,15 @@ impl Installer {
         loop {
             self.check_needed(number, vote, index)?;
             let state = (*snapshot.snapshot.view).clone();
-            let plan =
-                (state.cluster.version >= VALUE_FILES_SINCE).then(|| self.values.plan().into());
-            let mut checkpoint = checkpoint_from(&snapshot.meta, state, index);
-            checkpoint.plan = plan;
+            let (view, description) = describe(&snapshot.meta, state);
+            let plan = self.values.plan().into();
+            let checkpoint = Checkpoint {
+                index,
+                view,
+                description,
+                awaited: false,
+                plan,
+            };
             let written = self.outbox.borrow_mut().write_checkpoint(checkpoint);
             match written.await {
                 Ok(Ok(files)) => {

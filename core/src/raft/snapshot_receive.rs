@@ -15,11 +15,9 @@ use openraft::raft::SnapshotResponse;
 use super::disk_op::Stage as StagedValues;
 use super::network::Reply;
 use super::snapshot_send::{self, Chunk, DISTANT_CHUNKS_MAX};
-use super::state_machine::decode_metadata;
 use super::state_machine::snapshot_from;
 use super::types::{Snapshot, Vote};
 use crate::config::ValueConfig;
-use crate::state::cluster::VALUE_FILES_SINCE;
 use crate::storage::checkpoint::Decoder;
 
 /// The minimum time without chunks after which an incomplete snapshot is dropped.
@@ -32,7 +30,7 @@ pub(crate) struct IncomingSnapshot {
     stage: Stage,
     /// The newest transfer, by term and number. Chunks of earlier ones are late copies or come from a former leader.
     newest: Option<(u64, u64)>,
-    values: ValueConfig,
+    pub(crate) values: ValueConfig,
     /// What the last chunk has left for the disk.
     overflow: Option<StagedValues>,
 }
@@ -49,8 +47,6 @@ enum Stage {
 
 struct PartialSnapshot {
     decoder: Decoder,
-    /// The limit on values, until the metadata has shown whether the cluster version allows value files.
-    values: Option<ValueConfig>,
     /// Identifies the transfer to the disk, once values have gone there.
     staged: Option<Arc<()>>,
     /// The chunk that is decoded next.
@@ -134,9 +130,11 @@ impl IncomingSnapshot {
         let transfer = (chunk.vote.leader_id.term, chunk.transfer);
         if self.newest < Some(transfer) {
             self.newest = Some(transfer);
+            let mut decoder = Decoder::new();
+            // The member still has its own values in memory, too.
+            decoder.limit_values(self.values.inline_bytes, self.values.budget_bytes / 2);
             self.stage = Stage::Receiving(Box::new(PartialSnapshot {
-                decoder: Decoder::new(),
-                values: Some(self.values),
+                decoder,
                 staged: None,
                 next: 0,
                 early: BTreeMap::new(),
@@ -215,17 +213,6 @@ impl IncomingSnapshot {
 }
 
 impl PartialSnapshot {
-    fn limit_values(&mut self) {
-        if let Some(extra) = self.decoder.extra()
-            && let Some(values) = self.values.take()
-            && decode_metadata(extra).is_ok_and(|(it, _)| it.cluster.version >= VALUE_FILES_SINCE)
-        {
-            // The member still has its own values in memory, too.
-            self.decoder
-                .limit_values(values.inline_bytes, values.budget_bytes / 2);
-        }
-    }
-
     fn take_overflow(&mut self, is_last: bool) -> Option<StagedValues> {
         let records = self.decoder.take_overflow();
         (!records.is_empty() || is_last && self.staged.is_some()).then(|| StagedValues {
@@ -248,7 +235,6 @@ impl PartialSnapshot {
             let pushed = self.decoder.push(&chunk.frame);
             pushed.map_err(|error| error.to_string())?;
             self.next += 1;
-            self.limit_values();
             if chunk.last {
                 return Ok(true);
             }

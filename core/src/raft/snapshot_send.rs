@@ -22,7 +22,7 @@ use super::network::{Reply, Request, mismatched, unreachable_peer};
 use super::outbox::SharedOutbox;
 use super::rpc::{Call, CallError};
 use super::runtime::{Instant, Stepped};
-use super::state_machine::checkpoint_from;
+use super::state_machine::describe;
 use super::types::{Snapshot, TypeConfig, Vote};
 use super::values;
 use crate::storage::checkpoint::Encoder;
@@ -127,6 +127,11 @@ impl SnapshotSender {
     /// Waits until the member allows the snapshot, sends all chunks, then asks for the result. Returns the first reply
     /// that is not an acknowledgement.
     async fn transfer(&self, vote: Vote, snapshot: Snapshot) -> Result<Reply, String> {
+        let link = self.outbox.borrow().link(self.target);
+        let notice = link.notice_at(Instant::now().to_epoch());
+        if notice.is_some_and(|it| !it.takes_entries && !it.wants_snapshot) {
+            return Err("that member has dropped out".into());
+        }
         let index = snapshot.meta.last_log_id.map_or(0, |id| id.index());
         let allowed = self
             .outbox
@@ -136,10 +141,10 @@ impl SnapshotSender {
             .await
             .map_err(|_| "no other voter confirms the state")?;
         let transfer = self.outbox.borrow_mut().next_number();
-        let checkpoint = checkpoint_from(&snapshot.meta, *snapshot.snapshot.view, index);
-        let about = checkpoint.description.encode();
-        let files = Arc::clone(checkpoint.view.files());
-        let mut frames = Encoder::with_frames(checkpoint.view, &about, self.chunk_bytes);
+        let (view, description) = describe(&snapshot.meta, *snapshot.snapshot.view);
+        let about = description.encode();
+        let files = Arc::clone(view.files());
+        let mut frames = Encoder::with_frames(view, &about, self.chunk_bytes);
         let report = self.outbox.borrow().transfers.begin(self.target, true);
         let mut pending = VecDeque::new();
         let (mut number, mut window) = (0, Window::new(CHUNKS_MAX, DISTANT_CHUNKS_MAX));

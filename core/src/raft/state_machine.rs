@@ -23,15 +23,16 @@ use crate::api::auth::Login;
 use crate::api::command::{Command, Origin, Request};
 use crate::api::lease::{self};
 use crate::auth::AuthStore;
-use crate::config::ValueConfig;
+use crate::config::MemoryShares;
 use crate::config::{MemberConfig, MemberLimits};
 use crate::mvcc::work::Work;
-use crate::mvcc::{Store, txn};
+use crate::mvcc::{Store, View, txn};
 use crate::raft::layout;
 use crate::raft::request_id::first_request_id;
 use crate::sizes::Size;
 use crate::state::checkpoint::{BadMetadata, Checkpoint, EncodedMetadata, SnapshotMetadata};
 use crate::state::{Digest, LargeDelete, State, StateHasher, StateMetadata, StateView};
+use crate::storage::plan::Plan;
 
 #[cfg(test)]
 mod tests;
@@ -63,6 +64,7 @@ pub(crate) struct StateMachineData {
     /// An index for which the leader wants a state hash. The hash is stored when that entry is applied.
     pub(crate) wanted_digest: Option<u64>,
     pub(crate) waits: ApplyWaits,
+    pub(crate) memory: MemoryShares,
     /// Hashes at indexes that are the same on every member, oldest first.
     digests: VecDeque<StateDigest>,
     hasher: RefCell<StateHasher>,
@@ -103,6 +105,7 @@ impl StateMachineData {
             members_changed: true,
             wanted_digest: None,
             waits: ApplyWaits::default(),
+            memory: MemoryShares::default(),
             digests: VecDeque::new(),
             hasher: RefCell::default(),
         }
@@ -176,13 +179,21 @@ impl StateMachineData {
     }
 
     /// A copy of the state for the disk. It takes O(1), because the keys are shared and not copied.
-    pub(crate) fn checkpoint(&self) -> Option<Checkpoint> {
-        let last = self.last_applied?;
-        Some(checkpoint_from(
-            &self.meta(),
-            self.state.view(),
-            last.index(),
-        ))
+    pub(crate) fn checkpoint(&self, plan: Plan) -> Option<Checkpoint> {
+        let (index, (view, description)) = (self.applied()?, self.describe()?);
+        Some(Checkpoint {
+            index,
+            view,
+            description,
+            awaited: false,
+            plan: plan.into(),
+        })
+    }
+
+    /// The keys and the rest of the state. `None` before the first entry.
+    pub(crate) fn describe(&self) -> Option<(View, SnapshotMetadata)> {
+        self.last_applied
+            .map(|_| describe(&self.meta(), self.state.view()))
     }
 
     fn record_digest(&mut self, index: u64) {
@@ -252,6 +263,7 @@ impl StateMachineData {
             replaced_by_snapshot: true,
             installed: Some(index),
             is_started: true,
+            memory: self.memory,
             ..Self::at(State::from_view(&data.view, index), meta.clone())
         };
     }
@@ -285,7 +297,8 @@ pub(super) fn snapshot_from(store: Store, description: &[u8]) -> Result<Snapshot
     Ok(StateMachineData::restore(store, description)?.snapshot())
 }
 
-pub(super) fn checkpoint_from(meta: &SnapshotMeta, view: StateView, index: u64) -> Checkpoint {
+/// Splits a state into its keys and everything else.
+pub(super) fn describe(meta: &SnapshotMeta, view: StateView) -> (View, SnapshotMetadata) {
     let description = SnapshotMetadata {
         meta: layout::encode(meta),
         members: view.members.values().cloned().collect(),
@@ -296,13 +309,7 @@ pub(super) fn checkpoint_from(meta: &SnapshotMeta, view: StateView, index: u64) 
         removed: view.removed.iter().copied().collect(),
         digest: view.digest,
     };
-    Checkpoint {
-        index,
-        view: view.kv,
-        description,
-        awaited: false,
-        plan: None,
-    }
+    (view.kv, description)
 }
 
 /// The state machine that openraft drives.
@@ -316,11 +323,8 @@ pub struct StateMachine {
     /// well. Keeping an old root would keep everything alive that was replaced since.
     has_snapshot: Rc<Cell<bool>>,
     limits: MemberLimits,
-    values: ValueConfig,
     /// How often an entry that lacks a value looks for it again.
     repair_interval: Duration,
-    /// The memory that this member has for the state, in bytes.
-    memory_bytes_max: u64,
     /// The work of the entries in this batch since the last pause.
     work: u64,
 }
@@ -346,6 +350,7 @@ impl StateMachine {
         outbox: SharedOutbox,
     ) -> Self {
         let has_snapshot = data.borrow().last_applied.is_some();
+        data.borrow_mut().memory = config.memory();
         Self {
             id: config.id,
             incarnation: config.incarnation,
@@ -353,14 +358,7 @@ impl StateMachine {
             outbox,
             has_snapshot: Rc::new(Cell::new(has_snapshot)),
             limits: config.limits,
-            values: config.values,
             repair_interval: config.heartbeat,
-            memory_bytes_max: config
-                .attributes
-                .as_ref()
-                .map(|it| it.memory_quota_bytes)
-                .filter(|bytes| *bytes > 0)
-                .unwrap_or(u64::MAX),
             work: 0,
         }
     }
@@ -405,12 +403,10 @@ impl StateMachine {
         }
         let compacted_bytes = kv.bytes_in_use().saturating_sub(kv.retained_bytes());
         // Large values have their own budget. Their share of the compacted records is assumed to be that of the others.
-        let compacted_bytes = match data.state.has_value_files() {
-            true => compacted_bytes / (kv.retained_bytes() / kv.index_record_bytes().max(1)).max(1),
-            false => compacted_bytes,
-        };
+        let compacted_bytes =
+            compacted_bytes / (kv.retained_bytes() / kv.index_record_bytes().max(1)).max(1);
         let lacks_memory =
-            data.state.usage().memory_bytes + compacted_bytes > self.memory_bytes_max;
+            data.state.usage().memory_bytes + compacted_bytes > data.memory_bytes_max();
         match command.request() {
             Request::Put(_) => lacks_memory,
             Request::Txn(txn) => {

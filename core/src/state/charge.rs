@@ -25,6 +25,7 @@ pub(super) fn of(request: &Request, view: &View) -> u64 {
         | Request::Publish(_)
         | Request::NewHistory(_)
         | Request::CopyChecked(_)
+        | Request::Absence(_)
         | Request::CutOver(_)
         | Request::Auth(_)
         | Request::Login(_)

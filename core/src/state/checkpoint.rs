@@ -27,8 +27,8 @@ pub struct Checkpoint {
     /// Whether this is a snapshot received from the leader. It is installed only once it is durable, so the member
     /// cannot catch up until the write finishes.
     pub awaited: bool,
-    /// How to continue the files of the view. With `None`, the whole state goes into one file that older releases can read.
-    pub plan: Option<Box<Plan>>,
+    /// How to continue the files of the view.
+    pub plan: Box<Plan>,
 }
 
 /// Everything in a checkpoint except the keys.

@@ -9,6 +9,8 @@
 //! - A change to how entries are applied also needs a new version, and must keep the old behaviour at lower ones, so
 //!   that an old log still replays to the same state.
 //! - A member stops if the cluster version is higher than its own.
+//! - Each release names the oldest one that it upgrades from, as [`OLDEST_VERSION`]. What only older ones send or expect is
+//!   deleted. Their rules for applying entries stay, because the oldest release may have left such entries in its log.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,6 +18,7 @@ use bytes::Bytes;
 use metastore_proto::etcdserverpb::AlarmType;
 use prost::Message;
 
+use super::quota::QUORUM_ROOM_SINCE;
 use crate::api::alarm::{Alarm, AlarmChange};
 use crate::api::command::{MemberAttributes, Request};
 use crate::api::history::{Fork, Forks};
@@ -24,28 +27,20 @@ use crate::api::history::{Fork, Forks};
 ///
 /// | version | release | new in it |
 /// |---|---|---|
-/// | 0 | none | keys, leases, members |
-/// | 1 | 0.1 | auth, alarms |
-/// | 2 | 0.2 | quotas of prefixes, rate limits |
-/// | 3 | 0.2 | ids of data directories and of the history, space is checked at apply |
-/// | 4 | 0.2 | large values do not count against the memory quota; value files and their repair |
-/// | 5 | 0.2 | the desired list of members |
-/// | 6 | 0.2 | the cut-over of a migration; the marker `member/snap/db`; followers confirm their own reads |
+/// | 0 | none | keys, leases and members, until the first member has published its version |
+/// | 6 | 0.2 | everything else that this release has in common with 0.2.0 |
 /// | 7 | unreleased | forks record what they leave; an added member is unchecked at first; a learner cannot block a new list |
-pub const VERSION: u32 = 7;
+/// | 8 | unreleased | the limits from disks and memory are those of a quorum; a member in trouble drops out; limits on compared values and on users and roles |
+pub const VERSION: u32 = 8;
+
+/// The cluster version of the oldest release whose data this release opens, and whose members it works with.
+pub const OLDEST_VERSION: u32 = 6;
 
 /// The first cluster version with the survey's entries, and with [`ClusterState::unchecked`].
 pub(crate) const SURVEY_SINCE: u32 = 7;
 
 /// The number of forks that are remembered. A forgotten `--force-new-cluster` adds one at every start.
 const FORKS_MAX: usize = 16;
-
-/// The first cluster version in which data directories have a marker in the place of etcd's database. Older releases take
-/// such a directory for etcd's.
-pub const MARKER_SINCE: u32 = 6;
-
-/// The first cluster version in which members write value files and evict values.
-pub const VALUE_FILES_SINCE: u32 = 4;
 
 /// The cluster version and the alarms.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
@@ -74,6 +69,10 @@ pub struct ClusterState {
     /// The added members whose state has not been compared with more than its source. They have no vote in a corruption check.
     #[prost(fixed64, repeated, tag = "7")]
     pub unchecked: Vec<u64>,
+    /// The voters that the leader has last found silent or taking no entries, in ascending order. Their disks and memory count
+    /// as having no room. It is updated only if that changes a limit, or if one of them returns.
+    #[prost(fixed64, repeated, tag = "8")]
+    pub absent: Vec<u64>,
 }
 
 impl ClusterState {
@@ -112,11 +111,16 @@ impl ClusterState {
             | Request::LeaseRevoke(_)
             | Request::LeaseExpire(_)
             | Request::LeaseRemaining(_) => 0,
-            Request::Auth(_) | Request::Login(_) | Request::Alarm(_) => 1,
-            Request::Quotas(_) => 2,
-            Request::NewHistory(it) if it.fork.as_deref().is_none_or(Fork::is_force) => 3,
-            Request::CutOver(_) => 6,
+            Request::Auth(_)
+            | Request::Login(_)
+            | Request::Alarm(_)
+            | Request::Quotas(_)
+            | Request::CutOver(_) => OLDEST_VERSION,
+            Request::NewHistory(it) if it.fork.as_deref().is_none_or(Fork::is_force) => {
+                OLDEST_VERSION
+            }
             Request::NewHistory(_) | Request::CopyChecked(_) => SURVEY_SINCE,
+            Request::Absence(_) => QUORUM_ROOM_SINCE,
         };
         self.version >= needed
     }
@@ -194,14 +198,14 @@ mod tests {
     fn the_version_rises_when_the_last_member_is_upgraded_or_removed_and_never_falls() {
         let mut state = State::new();
         let starts = [
-            (1, 0, 0),
-            (2, 0, 0),
-            (1, 1, 0),
-            (1, 0, 0),
-            (2, 1, 0),
-            (1, 1, 1),
-            (2, 0, 1),
-            (1, 2, 1),
+            (1, 6, 6),
+            (2, 6, 6),
+            (1, 7, 6),
+            (1, 6, 6),
+            (2, 7, 6),
+            (1, 7, 7),
+            (2, 6, 7),
+            (1, 8, 7),
         ];
         for ((member_id, version, expected), index) in starts.into_iter().zip(0..) {
             let attributes = MemberAttributes {
@@ -216,12 +220,12 @@ mod tests {
             assert_eq!(
                 state
                     .cluster
-                    .supports(&Request::Alarm(AlarmChange::default())),
-                expected >= 1
+                    .supports(&Request::CopyChecked(Default::default())),
+                expected >= 7
             );
         }
         state.remove_members(8, &[2]);
-        assert_eq!(state.cluster.version, 2);
+        assert_eq!(state.cluster.version, 8);
     }
 
     #[test]

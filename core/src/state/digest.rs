@@ -1,7 +1,7 @@
 //! The digest: a running checksum of the effects of all entries. It lets members compare their histories without
 //! scanning their states.
 //!
-//! The digest covers the effects on keys and leases. From cluster version 3, members also compare the rest of the
+//! The digest covers the effects on keys and leases. Members also compare the rest of the
 //! state. That part is hashed in its checkpoint encoding, so new fields are covered automatically.
 
 use std::sync::{Arc, Weak};
@@ -94,8 +94,7 @@ pub(crate) struct StateHasher {
 }
 
 impl StateHasher {
-    /// The digest combined with the parts of the state that it does not cover. Below cluster version 3 this is just the
-    /// digest, which is all that older releases compare.
+    /// The digest combined with the parts of the state that it does not cover.
     pub(crate) fn hash(&mut self, state: &State) -> u32 {
         // A new field of the state does not compile until it is hashed, or left out on purpose.
         let State {
@@ -117,9 +116,6 @@ impl StateHasher {
             compared: _,
         } = state;
         let mut hash = *digest;
-        if cluster.version < 3 {
-            return hash.value();
-        }
         hash.update(self.settings(state).as_flattened());
         hash.update(&cluster.encode_length_delimited_to_vec());
         for attributes in members.values() {

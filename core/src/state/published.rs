@@ -9,6 +9,7 @@ use crate::api::alarm::Alarm;
 use crate::api::auth::Caller;
 use crate::api::error::{AuthError, RequestError};
 use crate::api::response::MemberInfo;
+use crate::api::trouble::Trouble;
 use crate::auth::{Access, AuthStore};
 use crate::mvcc::leases::Leases;
 use crate::mvcc::{Compaction, PrefixSizes, View};
@@ -40,7 +41,7 @@ pub struct Published {
     pub resident_value_bytes: u64,
     /// The usage that counts against the limits.
     pub usage: Usage,
-    /// The limits of the store. Below cluster version 3, the backend quota is that of this member.
+    /// The limits of the store.
     pub limits: Limits,
     /// The index of the last applied entry. 0 if there is none.
     pub applied: u64,
@@ -61,6 +62,10 @@ pub struct Published {
     /// How long a WAL write has been waiting for its fsync, rounded down to a multiple of half an election timeout.
     /// `None` if no write has waited that long.
     pub wal_stalled_for: Option<Duration>,
+    /// What is wrong with this member's disks or memory.
+    pub trouble: Option<Trouble>,
+    /// Whether it refuses entries, writes and linearizable reads because of that.
+    pub has_dropped_out: bool,
     /// The members that this member communicates with, sorted by id. These are the members in the log's latest
     /// membership, committed or not, plus those learned from peers that the log does not list yet. An uncommitted
     /// membership causes no new view by itself, so it appears with the next one.
@@ -131,6 +136,8 @@ impl Published {
             rejection: None,
             has_yielded: false,
             wal_stalled_for: None,
+            trouble: None,
+            has_dropped_out: false,
             members: Arc::new([]),
             committed_members: Arc::new([]),
             compactions: Arc::new([]),

@@ -1,10 +1,10 @@
 //! Quotas: decides whether the store has space for a request.
 //!
 //! There are two limits. The backend quota limits the size of the records, and the memory quota limits the memory that
-//! the state needs. Each member publishes its own quotas, and the smallest among the voters applies to all, because a
-//! member that cannot hold the state could not even restart.
+//! the state needs. Each member publishes its own quotas. The smallest `--quota-backend-bytes` of any voter applies to
+//! all. The quotas that come from disks and memory apply as far as a quorum needs them: a member with less drops out.
 //!
-//! From cluster version 3, the decision is made at apply. [`Space::check`] reads only replicated state, so all members
+//! The decision is made at apply. [`Space::check`] reads only replicated state, so all members
 //! reject the same entries, and raise and clear the NOSPACE alarm at the same indexes. Admission runs the same check on
 //! the published state, to keep writes that would be rejected anyway out of the log.
 
@@ -12,12 +12,14 @@ use std::collections::BTreeMap;
 
 use metastore_proto::etcdserverpb::AlarmType;
 use metastore_proto::metastorepb::Quotas;
+use prost::Message;
+use serde::{Deserialize, Serialize};
 
 use super::charge;
 use super::cluster::ClusterState;
-use super::cluster::VALUE_FILES_SINCE;
 use super::{prefix_quota, reserve};
 use crate::api::alarm::Alarm;
+use crate::api::auth::AuthChange;
 use crate::api::command::{Command, MemberAttributes, Request};
 use crate::api::error::SpaceError;
 use crate::api::key::KeyRange;
@@ -26,14 +28,24 @@ use crate::mvcc::leases::Leases;
 use crate::mvcc::store::{LEASE_MEMORY_BYTES, LEASE_QUOTA_BYTES};
 use crate::mvcc::{PrefixSizes, Record, Store, View};
 
-/// The first cluster version in which quotas are enforced at apply.
-pub const CHECKED_AT_APPLY_SINCE: u32 = 3;
+/// The entries of lower cluster versions were applied without a check of the quotas.
+pub(super) const CHECKED_AT_APPLY_SINCE: u32 = 3;
+
+/// For the entries of lower cluster versions, large values counted against the memory quota.
+const EVICTED_SINCE: u32 = 4;
+
+/// The first cluster version in which the room of a quorum decides, and not that of the smallest voter.
+pub const QUORUM_ROOM_SINCE: u32 = 8;
 
 /// The leases of one owner may take this part of each quota.
 const LEASE_SHARE_DIVISOR: u64 = 8;
 
+/// Users, roles and prefix quotas may take this part of each quota besides, or so many bytes if that is more.
+const SETTINGS_SHARE_DIVISOR: u64 = 8;
+const SETTINGS_BYTES_MIN: u64 = 4 << 20;
+
 /// A quota, and the member that published it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Limit {
     /// The member id.
     pub member: u64,
@@ -41,8 +53,8 @@ pub struct Limit {
     pub bytes: u64,
 }
 
-/// The smallest quotas among all voters, including those that are down. A field is `None` if no voter has that quota.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+/// The quotas that apply to the store. A field is `None` if there is no such limit.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Limits {
     /// The limit on [`Usage::bytes`].
     pub backend: Option<Limit>,
@@ -51,46 +63,59 @@ pub struct Limits {
 }
 
 impl Limits {
-    /// Finds the smallest quotas among `voters`. In a tie, the first member is reported.
-    pub(super) fn smallest<'a>(voters: impl Iterator<Item = &'a MemberAttributes> + Clone) -> Self {
-        let smallest = |bytes: fn(&MemberAttributes) -> u64| {
-            let limits = voters.clone().map(|it| Limit {
-                member: it.member_id,
-                bytes: bytes(it),
-            });
-            limits.filter(|it| it.bytes > 0).min_by_key(|it| it.bytes)
+    /// The limits of a cluster with this version. `voters` are sorted by id, and `absent` may name one that has never started.
+    pub(super) fn of(voters: &[&MemberAttributes], absent: &[u64], version: u32) -> Self {
+        let mut present = voters.to_vec();
+        present.retain(|it| !absent.contains(&it.member_id));
+        let quorum = match version >= QUORUM_ROOM_SINCE {
+            true => (present.len() + absent.len()) / 2 + 1,
+            false => present.len(),
         };
+        let configured = reached_by(voters.len(), voters, |it| it.backend_quota_bytes);
+        let disk = reached_by(quorum, &present, |it| it.disk_quota_bytes);
         Self {
-            backend: smallest(|it| it.backend_quota_bytes),
-            memory: smallest(|it| it.memory_quota_bytes),
+            backend: configured.into_iter().chain(disk).min_by_key(|it| it.bytes),
+            memory: reached_by(quorum, &present, |it| it.memory_quota_bytes),
         }
     }
 }
 
+/// The largest quota that `count` of the members have, or that all have if there are fewer. A quota of 0 is no limit. In a tie
+/// for the smallest quota, the first member is reported.
+fn reached_by(
+    count: usize,
+    members: &[&MemberAttributes],
+    bytes: fn(&MemberAttributes) -> u64,
+) -> Option<Limit> {
+    let limits = members.iter().map(|it| Limit {
+        member: it.member_id,
+        bytes: bytes(it),
+    });
+    let mut limits = Vec::from_iter(limits.filter(|it| it.bytes > 0));
+    limits.sort_by_key(|it| it.bytes);
+    limits.get(members.len().saturating_sub(count)).copied()
+}
+
 /// The usage that counts against the limits. It is the same on all members at a given index, because compacted records
 /// are excluded even while they are still in memory.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Usage {
     /// The size of the keys, their history and the leases, in bytes.
     pub bytes: u64,
-    /// An estimate of the memory that the same data and their indexes take.
+    /// An estimate of the memory that the same data and their indexes take, without the large values, which may leave it.
     pub memory_bytes: u64,
-    /// Whether large values may leave memory, and are therefore not part of `memory_bytes`.
-    pub evicts: bool,
 }
 
 impl Usage {
     /// The usage of a store.
     pub fn of(store: &Store, cluster: &ClusterState) -> Self {
-        let evicts = cluster.version >= VALUE_FILES_SINCE;
         Self {
             bytes: store.retained_bytes() + LEASE_QUOTA_BYTES * store.leases().len() as u64,
-            memory_bytes: if evicts {
+            memory_bytes: if cluster.version >= EVICTED_SINCE {
                 store.index_memory_bytes()
             } else {
                 store.memory_bytes()
             },
-            evicts,
         }
     }
 
@@ -111,7 +136,7 @@ impl Usage {
         let by_memory = limits.memory.map(|limit| {
             let free = limit.bytes.saturating_sub(self.memory_bytes);
             // An almost empty store says nothing about its future values, so they are assumed to be large.
-            let assumed = if self.evicts { limit.bytes } else { 0 };
+            let assumed = limit.bytes;
             let (bytes, memory) = (
                 self.bytes.saturating_add(assumed),
                 (self.memory_bytes + assumed / 64).max(1),
@@ -142,7 +167,7 @@ pub struct Space<'a> {
 
 impl Space<'_> {
     /// Checks whether there is space for a command. Only puts, including those in transactions, and lease grants need
-    /// any.
+    /// any in the store.
     ///
     /// # Errors
     /// The first limit that the command would exceed. The limits of the whole store are checked first.
@@ -150,7 +175,7 @@ impl Space<'_> {
         let request = command.request();
         let charge = charge::of(request, self.view);
         if charge == 0 {
-            return Ok(());
+            return self.check_settings(command);
         }
         if self.nospace_alarms().any(|it| it.until_bytes.is_none()) {
             return Err(SpaceError::Alarm);
@@ -170,6 +195,35 @@ impl Space<'_> {
             Request::LeaseGrant(_) => self.check_lease_share(command),
             _ => prefix_quota::check(self, request),
         }
+    }
+
+    /// Users, roles and prefix quotas count against no quota, so that they can be changed in a full store. But every member
+    /// holds them in memory, and copies them for each checkpoint.
+    fn check_settings(&self, command: &Command) -> Result<(), SpaceError> {
+        use AuthChange::{RoleAdd, RoleGrantPermission, UserAdd, UserGrantRole};
+        let adds = match command.request() {
+            Request::Auth(it) => matches!(
+                it.change,
+                Some(UserAdd(_) | UserGrantRole(_) | RoleAdd(_) | RoleGrantPermission(_))
+            ),
+            Request::Quotas(it) => {
+                it.prefixes.iter().any(|it| it.bytes > 0)
+                    || it.users.iter().any(|it| it.calls_per_second > 0)
+            }
+            _ => false,
+        };
+        if !adds || self.cluster.version < QUORUM_ROOM_SINCE {
+            return Ok(());
+        }
+        let bytes = self.auth.bytes()
+            + (self.quotas.encoded_len() + command.request().encoded_len()) as u64;
+        let exceeds =
+            |limit: Limit| bytes > (limit.bytes / SETTINGS_SHARE_DIVISOR).max(SETTINGS_BYTES_MIN);
+        let exceeded = self
+            .measures()
+            .into_iter()
+            .find(|it| it.1.is_some_and(exceeds));
+        exceeded.map_or(Ok(()), |it| Err(it.2))
     }
 
     /// Leases belong to no prefix, and any user may grant them. So one user could fill the store for all others.
@@ -193,10 +247,7 @@ impl Space<'_> {
     /// fit into the store raises one. But the alarm blocks other writes only while the store is at least 90% full.
     pub fn alarm_after(&self, command: &Command, error: &SpaceError) -> Option<Alarm> {
         let is_of_store = matches!(error, SpaceError::Backend | SpaceError::Memory);
-        if !is_of_store
-            || self.cluster.version < CHECKED_AT_APPLY_SINCE
-            || self.nospace_alarms().next().is_some()
-        {
+        if !is_of_store || self.nospace_alarms().next().is_some() {
             return None;
         }
         let backend = self.limits.backend.map_or(u64::MAX, |it| it.bytes);

@@ -7,12 +7,12 @@ use metastore_proto::etcdserverpb::LeaseGrantRequest;
 use super::State;
 use super::quota::{CHECKED_AT_APPLY_SINCE, Limits, Space, Usage};
 use crate::api::auth::Caller;
-use crate::api::command::Command;
+use crate::api::command::{Absence, Command};
 use crate::api::error::ApplyError;
 use crate::api::response::CommandResponse;
 
 impl State {
-    /// The smallest limits that the voters have published.
+    /// The limits that follow from what the voters have published.
     pub fn limits(&self) -> Limits {
         self.limits
     }
@@ -29,8 +29,22 @@ impl State {
     }
 
     pub(super) fn update_limits(&mut self) {
+        self.limits = self.limits_without(&self.cluster.absent);
+    }
+
+    /// The limits if these voters were absent.
+    pub(crate) fn limits_without(&self, absent: &[u64]) -> Limits {
         let members = self.members.values();
-        self.limits = Limits::smallest(members.filter(|it| !self.learners.contains(&it.member_id)));
+        let voters = Vec::from_iter(members.filter(|it| !self.learners.contains(&it.member_id)));
+        Limits::of(&voters, absent, self.cluster.version)
+    }
+
+    /// A member may have been removed since the entry was proposed.
+    pub(super) fn record_absence(&mut self, absence: &Absence) -> CommandResponse {
+        let ids = absence.member_ids.iter().copied();
+        self.cluster.absent = ids.filter(|id| !self.removed.contains(id)).collect();
+        self.update_limits();
+        CommandResponse::MemberAnnounced
     }
 
     /// Rejects a command that does not fit, and raises the NOSPACE alarm if the store has no space for it.
@@ -71,7 +85,7 @@ impl State {
         Ok(CommandResponse::LeaseGranted(response))
     }
 
-    /// `None` while members of older releases may apply the same entries. They check nothing.
+    /// `None` for the entries that were applied without a check.
     fn enforced_space(&self) -> Option<Space<'_>> {
         (self.cluster.version >= CHECKED_AT_APPLY_SINCE).then(|| Space {
             view: &self.kv.view,

@@ -1,46 +1,53 @@
 //! Supplies the state with the evicted values that its next entry needs.
 
 use super::State;
-use super::cluster::VALUE_FILES_SINCE;
 use crate::api::command::Command;
-use crate::mvcc::missing_values::{MissingValues, Purpose};
+use crate::mvcc::values::missing_values::{MissingValues, Purpose};
 use crate::mvcc::work::Work;
 use crate::mvcc::{Record, Store, ValueError, Wait};
 
-impl State {
-    /// Whether all members understand value files, so that this one may write them.
-    pub(crate) fn has_value_files(&self) -> bool {
-        self.cluster.version >= VALUE_FILES_SINCE
-    }
+/// The first cluster version in which a compare costs what it may have to read.
+const WHOLE_VALUES_SINCE: u32 = 8;
 
+impl State {
     /// The store, for changing where its values are. That affects no response.
     pub(crate) fn kv_mut(&mut self) -> &mut Store {
         &mut self.kv
     }
 
-    /// The next values that must be supplied before `command` can be applied, if there are any.
+    /// The next values that must be supplied before `command` can be applied, if there are any. See
+    /// [`Store::missing_values`].
     pub(crate) fn missing_values(
         &mut self,
         command: &Command,
-        with_response: bool,
+        response_bytes_max: Option<u64>,
     ) -> Option<MissingValues> {
-        if !self.kv.view.has_evicted {
+        if !self.kv.view.has_evicted
+            && response_bytes_max.is_none_or(|it| self.kv.bytes_in_use() <= it)
+        {
             return None;
         }
-        let mut work = Work::for_entry();
+        let mut work = self.entry_work();
         work.compared = Some(self.compared.take().unwrap_or_default());
         let missing = self
             .kv
-            .missing_values(command.request(), with_response, &mut work);
+            .missing_values(command.request(), response_bytes_max, &mut work);
         self.compared = work.compared;
         missing.filter(|_| self.check_allowed(command).is_ok())
+    }
+
+    /// The counter for the work of an entry at this cluster version.
+    pub(super) fn entry_work(&self) -> Work {
+        let mut work = Work::for_entry();
+        work.counts_whole_values = self.cluster.version >= WHOLE_VALUES_SINCE;
+        work
     }
 
     /// Takes a record that [`State::missing_values`] has asked for, with its value.
     pub(crate) fn supply(&mut self, record: Record, purpose: Purpose) {
         match purpose {
             Purpose::Compare(bytes) => self.compared.get_or_insert_default().insert(&record, bytes),
-            Purpose::Rewrite | Purpose::Response => self.kv.replace(record),
+            _ => self.kv.replace(record),
         }
     }
 
@@ -51,7 +58,7 @@ impl State {
         with_response: bool,
     ) -> Result<(), ValueError> {
         while let Some(MissingValues { records, purpose }) =
-            self.missing_values(command, with_response)
+            self.missing_values(command, with_response.then_some(u64::MAX))
         {
             for mut record in records {
                 self.kv

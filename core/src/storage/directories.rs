@@ -1,7 +1,6 @@
 //! The data directory ids that a member has recorded for its peers, and their format on disk.
 //!
-//! They are stored outside the WAL because older releases reject a WAL with unknown records, and a member must be able
-//! to downgrade until the cluster version rises.
+//! They are stored in a file of their own, outside the WAL.
 //!
 //! The format is a sequence of little-endian numbers: the id of the member's own directory (8 bytes), a member id and a
 //! directory id for each peer (16 bytes), and a CRC32C of everything before it (4 bytes).

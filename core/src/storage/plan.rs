@@ -1,6 +1,6 @@
 //! Decides what an incremental checkpoint writes: which index files it keeps, and which value files it rewrites.
 
-use crate::mvcc::file_set::ValueFile;
+use crate::mvcc::values::file_set::ValueFile;
 use crate::mvcc::{FileSet, Record, View};
 
 /// Small value files are merged when there are this many.

@@ -11,9 +11,9 @@
 
 use std::io;
 
-use crate::mvcc::file_set::FileId;
 use crate::mvcc::record::Position;
-use crate::mvcc::value_table::Location;
+use crate::mvcc::values::file_set::FileId;
+use crate::mvcc::values::value_table::Location;
 
 const ENTRY_BYTES: usize = 20;
 const TRAILER_BYTES: usize = 16;

@@ -79,7 +79,8 @@ mod segment;
 mod tests;
 
 pub use batch::{
-    BATCH_HEADER_BYTES, BATCH_PAYLOAD_BYTES_MAX, BatchFull, BatchView, Encoder, Records, read_batch,
+    BATCH_HEADER_BYTES, BATCH_PAYLOAD_BYTES_MAX, BatchFull, BatchView, Encoder, Records,
+    is_batch_header, read_batch,
 };
 pub use chain::{Chain, ChainError, SEGMENT_END_BYTES, UnfinishedEnd, segment_end};
 pub use record::{Record, RecordError, RecordRef};

@@ -145,7 +145,8 @@ impl<'a> Batch<'a> {
     }
 
     fn into_parts(self, view: &View) -> Option<Parts> {
-        if self.events.iter().any(Event::lacks_value) {
+        let is_oversize = self.bytes > self.bytes_max.saturating_add(COPIED_EXCESS_BYTES);
+        if is_oversize || self.events.iter().any(Event::lacks_value) {
             return Some(Parts::Large(LargeEvents::of(view, &self.events).into()));
         }
         let mut bytes = Vec::with_capacity(self.bytes);
@@ -159,3 +160,7 @@ impl<'a> Batch<'a> {
 
 /// Maximum number of revisions in one response, as in etcd.
 const BATCH_REVISIONS: usize = 1000;
+
+/// The last revision of a response may exceed the share of its stream. Beyond so many bytes the response is not encoded
+/// yet, because the server may have no memory for that.
+const COPIED_EXCESS_BYTES: usize = 32 << 10;

@@ -5,8 +5,7 @@ use std::sync::Arc;
 use metastore_proto::mvccpb::event::EventType;
 use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint, int32, key_len};
 
-use crate::mvcc::encoding::Sink;
-use crate::mvcc::encoding::{encode_record, field_len, record_len};
+use crate::mvcc::response::encoding::{Sink, encode_record, field_len, record_len};
 use crate::mvcc::{Record, View};
 
 /// An encoded event as an entry of `WatchResponse.events`: tag, length and message.

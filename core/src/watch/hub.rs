@@ -92,6 +92,10 @@ impl Hub {
         }
     }
 
+    pub(super) fn set_bytes_max(&mut self, bytes: usize) {
+        self.settings.hub_bytes_max = bytes;
+    }
+
     /// Number of open streams.
     pub fn streams(&self) -> usize {
         self.streams.len()
@@ -298,6 +302,28 @@ impl Hub {
             self.streams[key].progress_at = next;
             self.send_progress(StreamKey(key));
         }
+    }
+
+    /// See [`WatchStreams::end_slow`](super::WatchStreams::end_slow).
+    pub(super) fn end_slow(&mut self, view: &View, now: Duration, patience: Duration) -> usize {
+        let streams = self.streams.iter_mut();
+        let slow = Vec::from_iter(streams.filter_map(|(key, it)| {
+            let since = it.holds_compacted_since(view.compact_revision(), now)?;
+            (since + patience <= now).then_some(key)
+        }));
+        for &key in &slow {
+            for watcher in Vec::from_iter(self.streams[key].watchers.values().copied()) {
+                self.remove(watcher);
+            }
+            self.streams[key] = Stream::new();
+            self.streams[key].is_too_slow = true;
+        }
+        self.large.forget_unused();
+        slow.len()
+    }
+
+    pub(super) fn is_too_slow(&self, stream: StreamKey) -> bool {
+        self.streams[stream.0].is_too_slow
     }
 
     fn send_progress(&mut self, stream: StreamKey) {

@@ -76,6 +76,8 @@ struct LargeRevision {
     previous: Vec<OnceLock<Vec<Option<Record>>>>,
     records_per_step: usize,
     files: Arc<FileSet>,
+    /// That of the view from which the records were taken.
+    compact_revision: i64,
 }
 
 impl LargeRevision {
@@ -124,11 +126,17 @@ impl LargeRevisions {
                 } else {
                     0
                 };
+                let files = match previous {
+                    true => Arc::clone(view.files()),
+                    false if view.log.is_sorted_delete(revision) => Arc::default(),
+                    false => view.files().only_for(records.iter()).into(),
+                };
                 let new = Arc::new(LargeRevision {
                     records,
                     previous: vec![OnceLock::new(); blocks],
                     records_per_step,
-                    files: Arc::clone(view.files()),
+                    files,
+                    compact_revision: view.compact_revision(),
                 });
                 self.shared.retain(|_, it| it.strong_count() > 0);
                 self.shared
@@ -144,6 +152,11 @@ impl LargeRevisions {
             bytes: 0,
             queued_bytes: settings.step_bytes(),
         }
+    }
+
+    /// Drops the views of the revisions that no response refers to any more.
+    pub(super) fn forget_unused(&mut self) {
+        self.unfinished.retain(|it| it.0.strong_count() > 0);
     }
 
     /// Looks up one block of previous values. Every new view triggers a step too, so a client that stops reading keeps
@@ -186,6 +199,9 @@ impl LargeEvents {
     pub(super) fn of(view: &View, events: &[Event<'_>]) -> Self {
         let previous = Vec::from_iter(events.iter().map(|it| it.previous.cloned()));
         let bytes = events.iter().map(|it| it.entry_len()).sum();
+        let records = events
+            .iter()
+            .flat_map(|it| it.previous.into_iter().chain([it.record]));
         let first = |count| Selection {
             span: 0..count,
             listed: None,
@@ -195,13 +211,21 @@ impl LargeEvents {
                 records: Arc::new(Vec::from_iter(events.iter().map(|it| it.record.clone())).into()),
                 previous: vec![previous.into()],
                 records_per_step: events.len(),
-                files: Arc::clone(view.files()),
+                files: view.files().only_for(records).into(),
+                compact_revision: view.compact_revision(),
             }),
             selection: first(events.len()),
             unmeasured: first(0),
             bytes,
             queued_bytes: bytes,
         }
+    }
+
+    /// See [`Response::compact_revision`](super::Response::compact_revision).
+    pub(super) fn compact_revision(&self) -> i64 {
+        // The first view after a compaction still has the compacted records.
+        let before_first = self.revision.records[0].mod_revision() - 1;
+        self.revision.compact_revision.min(before_first)
     }
 
     /// Computes the encoded size of one step's worth of events. Returns whether all events have been measured, which

@@ -131,6 +131,17 @@ impl Response {
         ))
     }
 
+    /// If the response has [`Response::pieces`], the last compact revision at which the store still has all that it holds.
+    pub fn compact_revision(&self) -> Option<i64> {
+        match &self.content {
+            Content::Events(Events {
+                parts: Parts::Large(large),
+                ..
+            }) => Some(large.compact_revision()),
+            _ => None,
+        }
+    }
+
     /// Continues computing the encoded size of a large revision. Returns whether the response is ready to be sent.
     pub(super) fn measure(&mut self) -> bool {
         match &mut self.content {

@@ -23,6 +23,10 @@ pub(super) struct Stream {
     pub(super) latest_start: i64,
     /// Whether the reader was notified of new responses.
     pub(super) notified: bool,
+    /// Whether the stream has been ended, because its responses held compacted data.
+    pub(super) is_too_slow: bool,
+    /// The number of the first such response, and when it was first seen.
+    outdated: Option<(u64, Duration)>,
     queue: VecDeque<Response>,
     /// The queue of unsynced watchers: key, serial, and the number of responses that must be taken before this watcher
     /// reads the history. It may contain removed watchers.
@@ -49,6 +53,8 @@ impl Stream {
             progress_at: Duration::ZERO,
             latest_start: 0,
             notified: false,
+            is_too_slow: false,
+            outdated: None,
             queue: VecDeque::new(),
             history: VecDeque::new(),
             queued_bytes: 0,
@@ -67,6 +73,26 @@ impl Stream {
 
     pub(super) fn waiting_bytes(&self) -> usize {
         self.queued_bytes
+    }
+
+    /// Since which call the same queued response has held data from before this compaction.
+    pub(super) fn holds_compacted_since(
+        &mut self,
+        compact_revision: i64,
+        now: Duration,
+    ) -> Option<Duration> {
+        let is_outdated = |it: &Response| {
+            it.compact_revision()
+                .is_some_and(|it| it < compact_revision)
+        };
+        let number = self.queue.iter().position(is_outdated);
+        self.outdated = number
+            .map(|it| self.taken + it as u64)
+            .map(|number| match self.outdated {
+                Some(same) if same.0 == number => same,
+                _ => (number, now),
+            });
+        self.outdated.map(|it| it.1)
     }
 
     pub(super) fn put(&mut self, response: Response) {

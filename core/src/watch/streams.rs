@@ -80,9 +80,14 @@ impl Readers {
     }
 }
 
-/// The streams have ended. There are no more responses.
+/// Why a stream has no more responses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct StreamsEnded;
+pub enum StreamEnd {
+    /// See [`WatchStreams::end`].
+    Stopped,
+    /// See [`WatchStreams::end_slow`].
+    TooSlow,
+}
 
 impl<S: ViewSource> WatchStreams<S> {
     /// Creates an empty set of streams.
@@ -94,6 +99,14 @@ impl<S: ViewSource> WatchStreams<S> {
             wakers: Vec::new(),
             readers: Readers::default(),
             ended: false,
+        }
+    }
+
+    /// Changes [`HubConfig::hub_bytes_max`]. Responses that are already queued stay.
+    pub fn set_bytes_max(&mut self, bytes: usize) {
+        self.settings.hub_bytes_max = bytes;
+        if let Some(hub) = &mut self.hub {
+            hub.set_bytes_max(bytes);
         }
     }
 
@@ -159,14 +172,17 @@ impl<S: ViewSource> WatchStreams<S> {
     /// Returns the next response of a stream and the term for its header. If there is none, the task is woken later.
     ///
     /// # Errors
-    /// After [`WatchStreams::end`].
+    /// If the stream has ended.
     pub fn poll_next(
         &mut self,
         stream: StreamKey,
         cx: &mut Context<'_>,
-    ) -> Poll<Result<(Response, u64), StreamsEnded>> {
+    ) -> Poll<Result<(Response, u64), StreamEnd>> {
         if self.ended {
-            return Poll::Ready(Err(StreamsEnded));
+            return Poll::Ready(Err(StreamEnd::Stopped));
+        }
+        if self.hub().is_too_slow(stream) {
+            return Poll::Ready(Err(StreamEnd::TooSlow));
         }
         let (next, term) = self.with_newest_published(|hub, published, _| {
             (hub.next(&published.view, stream), published.term)
@@ -208,6 +224,15 @@ impl<S: ViewSource> WatchStreams<S> {
     pub fn turn(&mut self, now: Duration) {
         if self.hub.is_some() {
             self.with_newest(|hub, view| hub.handle_timeout(view, now));
+        }
+    }
+
+    /// Ends the streams that have not taken a response for `patience` since a compaction, although it holds records and files
+    /// of the store. Call it at shorter intervals than that. Returns their number.
+    pub fn end_slow(&mut self, now: Duration, patience: Duration) -> usize {
+        match self.hub {
+            Some(_) => self.with_newest(|hub, view| hub.end_slow(view, now, patience)),
+            None => 0,
         }
     }
 
@@ -386,7 +411,7 @@ pub(super) mod tests {
         let mut cx = Context::from_waker(&waker);
         assert!(matches!(
             streams.poll_next(one, &mut cx),
-            Poll::Ready(Err(StreamsEnded))
+            Poll::Ready(Err(StreamEnd::Stopped))
         ));
     }
 

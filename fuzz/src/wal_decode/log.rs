@@ -121,6 +121,7 @@ impl Log {
         let entries = self.entries.iter();
         let after = entries.filter(|(index, _)| checkpoint.is_none_or(|it| **index > it));
         Replayed {
+            is_too_long: false,
             vote: self.vote.clone(),
             committed: self.committed.clone(),
             purged: self.purged.map(|index| (index, position(index))),

@@ -96,6 +96,7 @@ impl<'r> LogState<'r> {
         }
         let owned = |(index, payload): (u64, &[u8])| (index, payload.to_vec());
         Ok(Replayed {
+            is_too_long: false,
             vote: self.vote.cloned(),
             committed: self.committed.cloned(),
             purged: self.purged.map(owned),

@@ -84,7 +84,7 @@ impl MemberIdentity {
     }
 
     /// A random number that distinguishes this data directory from other directories of the same member. It is never 0.
-    /// It is derived from the WAL id, so directories created by older releases have one too.
+    /// It is derived from the WAL id.
     pub fn directory_id(&self) -> u64 {
         self.log().directory_id()
     }
@@ -158,10 +158,10 @@ pub enum DataDirError {
         /// The path.
         path: PathBuf,
     },
-    /// Another program created it.
+    /// Another program created it, or its `version` file was deleted.
     #[error(
-        "data directory {path}: it has a `member` directory but no `version` file, so MetaStore did not create it; \
-         give another path with --data-dir"
+        "data directory {path}: it has a `member` directory but no `version` file; if that file was deleted, write \
+         the line `{LAYOUT_VERSION}` to it, and if another program created the directory, give another path with --data-dir"
     )]
     Foreign {
         /// The path.
@@ -360,6 +360,15 @@ impl<F: Files> DataDir<F> {
     pub fn wal_dir(&self) -> PathBuf {
         let separate = self.wal.as_ref().map(|wal| wal.path.clone());
         separate.unwrap_or_else(|| self.root.join(WAL_DIR))
+    }
+
+    /// The files that name the owner and the layout.
+    pub fn marker_paths(&self) -> [PathBuf; 2] {
+        ["identity", "version"].map(|it| self.root.join(it))
+    }
+
+    pub(crate) fn root(&self) -> &Path {
+        &self.root
     }
 
     /// The directory of the checkpoints.

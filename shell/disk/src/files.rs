@@ -10,7 +10,6 @@ use metastore_core::mvcc::Wait;
 
 use crate::directories;
 
-#[cfg(any(test, feature = "faulty-files"))]
 pub mod faulty;
 
 /// A file system. The provided methods call the operating system, because tests replace only the writes. The simulator

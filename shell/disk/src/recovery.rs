@@ -1,5 +1,8 @@
 //! Recovers a member from its data directory by loading the newest checkpoint and the WAL records that follow it.
 
+mod long_wal;
+mod old_release;
+
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::{io, panic, thread};
@@ -21,6 +24,8 @@ use crate::peer_directories;
 use crate::store::{StoreFiles, StoreOptions};
 use crate::wal_error::{REPLACE, WalError};
 use crate::wal_file::{TornSegment, Wal, WalOptions, interrupted_segment};
+
+pub use old_release::check_release;
 
 /// The recovered state, together with the open WAL.
 pub struct OpenedData<F: Files> {
@@ -89,6 +94,16 @@ pub enum RecoveryError {
     )]
     NoIdentity {
         /// The checkpoint.
+        path: PathBuf,
+    },
+    /// The cluster has never had the version of the oldest release that this one upgrades from.
+    #[error(
+        "data directory {path}: its cluster runs a release before 0.2.0, and this release upgrades only from 0.2.0 or later. \
+         Nothing was changed. Run release 0.2.0 on all members first, or save a snapshot with the old release and give it \
+         to `metastore snapshot restore`"
+    )]
+    OldRelease {
+        /// The data directory.
         path: PathBuf,
     },
     /// The checkpoint cannot be read.
@@ -216,24 +231,27 @@ pub fn open<F: Files>(
             closed_cleanly: false,
         });
     }
-    let (opened, mut checkpoint) = load_checkpoint_beside(
-        &mut store,
-        newest.as_ref(),
-        loading,
-        || {
+    let ((mut wal, log, found), mut checkpoint) =
+        load_checkpoint_beside(&mut store, newest.as_ref(), loading, || {
             let index = newest.as_ref().map(|file| file.index);
-            let (wal, contents) =
-                Wal::open(data.files(), &wal_dir, identity.log(), index, options)?;
-            if let Some(torn) = &contents.torn {
-                tracing::warn!(file = %torn.path.display(), offset = torn.offset, bytes = torn.dropped_bytes,
-                "truncated a torn write at the end of the WAL; it was never acknowledged");
-            }
-            let closed_cleanly = contents.replayed.closed_cleanly;
-            let log = decode_records(contents.replayed);
-            Ok((wal, log, contents.torn, closed_cleanly))
-        },
-    )?;
-    let (mut wal, log, torn, closed_cleanly) = opened;
+            open_wal(data, identity, index, options)
+        })?;
+    if found.is_too_long {
+        tracing::info!("the WAL is too long for the memory, so it is turned into checkpoints");
+        if let Some(committed) = log.ok().and_then(|it| it.committed)
+            && let entries = (&wal.reader(), committed.index())
+            && let Err(error) =
+                long_wal::shorten(&mut store, checkpoint, entries, store_options.values)
+        {
+            tracing::warn!(%error, "cannot write a checkpoint, so the whole WAL is loaded; check the data disk");
+        }
+        drop((wal, store));
+        let options = WalOptions {
+            replay_bytes_max: u64::MAX,
+            ..options
+        };
+        return open(data, identity, (options, store_options), loading);
+    }
     let directories = peer_directories::read(&*files, &wal_dir, identity.directory_id())?;
     let mut log = log
         .and_then(|log| after_checkpoint(log, newest.as_ref(), checkpoint.as_ref()))
@@ -253,9 +271,44 @@ pub fn open<F: Files>(
         },
         wal,
         store,
-        torn,
-        closed_cleanly,
+        torn: found.torn,
+        closed_cleanly: found.closed_cleanly,
     })
+}
+
+/// What opening a WAL has found, apart from its log.
+struct Found {
+    torn: Option<TornSegment>,
+    closed_cleanly: bool,
+    is_too_long: bool,
+}
+
+type OpenedWal<F> = (Wal<F>, Result<RecoveredLog, MalformedLog>, Found);
+
+/// Opens the WAL that follows the checkpoint at `index`.
+fn open_wal<F: Files>(
+    data: &DataDir<F>,
+    identity: &MemberIdentity,
+    index: Option<u64>,
+    options: WalOptions,
+) -> Result<OpenedWal<F>, WalError> {
+    let (wal, contents) = Wal::open(
+        data.files(),
+        &data.wal_dir(),
+        identity.log(),
+        index,
+        options,
+    )?;
+    if let Some(torn) = &contents.torn {
+        tracing::warn!(file = %torn.path.display(), offset = torn.offset, bytes = torn.dropped_bytes,
+            "truncated a torn write at the end of the WAL; it was never acknowledged");
+    }
+    let found = Found {
+        torn: contents.torn,
+        closed_cleanly: contents.replayed.closed_cleanly,
+        is_too_long: contents.replayed.is_too_long,
+    };
+    Ok((wal, decode_records(contents.replayed), found))
 }
 
 /// The member will acknowledge the entries of its checkpoint, so the WAL must know of it first. Otherwise the loss of the

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use crate::files::Files;
 use crate::paced_file::{Pace, PacedFile};
+use crate::wal_error::WalError;
 
 /// Runs the work of a [`SegmentWorker`] concurrently with WAL writes, in the order of the requests.
 pub trait Background<F: Files>: Send {
@@ -181,6 +182,22 @@ impl<F: Files> SegmentFiles<F> {
                 io::ErrorKind::TimedOut,
                 "no spare segment was prepared in time",
             )),
+        }
+    }
+
+    /// Lets the WAL stay in its segment if a rotation has found the spare or its directory gone. An exit would end what may be
+    /// the last copy of the data, and the member notices the loss by itself.
+    pub(crate) fn tolerate(&self, error: WalError) -> Result<(), WalError> {
+        match &error {
+            WalError::Io {
+                action: WalError::PREPARE | WalError::NAME,
+                source,
+                ..
+            } if source.kind() == io::ErrorKind::NotFound => {
+                self.next(Filling::Sparse);
+                Ok(())
+            }
+            _ => Err(error),
         }
     }
 

@@ -8,12 +8,11 @@ mod load;
 mod scrub;
 mod value_writer;
 
-use std::io;
 use std::sync::{Arc, Weak};
 
 use metastore_core::config::ValueConfig;
-use metastore_core::mvcc::file_set::{FileId, IndexFile};
-use metastore_core::mvcc::{Damage, FileSet, View, Wait};
+use metastore_core::mvcc::values::file_set::{FileId, IndexFile};
+use metastore_core::mvcc::{Damage, FileSet, View};
 use metastore_core::raft::disk_op::{DiskReply, Stage};
 use metastore_core::state::checkpoint::Checkpoint;
 use metastore_core::storage::checkpoint::Encoder;
@@ -68,8 +67,8 @@ type StagedValues<F> = Result<ValueWriter<F>, String>;
 pub struct Written {
     /// The bytes that were written, without value files.
     pub bytes: u64,
-    /// Its files, if it is incremental.
-    pub files: Option<Arc<FileSet>>,
+    /// Its files.
+    pub files: Arc<FileSet>,
 }
 
 impl<F: Files> StoreFiles<F> {
@@ -104,28 +103,13 @@ impl<F: Files> StoreFiles<F> {
             index, view, plan, ..
         } = checkpoint;
         // Even an urgent one is written in slices, because an fsync of the WAL must not wait for all of it.
-        let is_urgent = checkpoint.awaited || plan.as_ref().is_some_and(|it| it.is_urgent);
+        let is_urgent = checkpoint.awaited || plan.is_urgent;
         let pace = if is_urgent {
             Pace::Slices
         } else {
             self.options.background_pace
         };
         let metadata = checkpoint.description.encode();
-        let Some(plan) = plan else {
-            let mut frames = Encoder::new(view.clone(), &metadata);
-            let loaded = std::iter::from_fn(|| {
-                let loaded = view.files().load(frames.read_ahead(), Wait::ForDisk);
-                loaded
-                    .map(|()| frames.next())
-                    .map_err(io::Error::other)
-                    .transpose()
-            });
-            let file = self.checkpoints.replace_with(*index, pace, loaded, || ())?;
-            return Ok(Written {
-                bytes: file.bytes,
-                files: None,
-            });
-        };
         let (files, index_bytes) = self.write_files(view, plan, pace)?;
         let (manifest, files) = (Manifest::of(&files, metadata).to_bytes(), Arc::new(files));
         // An error after this point does not prove that a start will not find the manifest.
@@ -137,7 +121,7 @@ impl<F: Files> StoreFiles<F> {
             .retain(|(at, set)| at > index || Arc::ptr_eq(set, &files));
         Ok(Written {
             bytes: file.bytes + index_bytes,
-            files: Some(files),
+            files,
         })
     }
 
@@ -194,7 +178,7 @@ impl<F: Files> StoreFiles<F> {
     ) -> Result<(FileSet, u64), CheckpointError> {
         let mut set = FileSet::clone(view.files());
         set.index_files.truncate(plan.kept_index_files(view));
-        if plan.finds_garbage || set.value_files.iter().any(|(_, it)| it.file.is_broken()) {
+        if plan.finds_garbage || set.has_broken_value_file() {
             set.retain_values_of(view);
         }
         let victims = plan.victims(&set);

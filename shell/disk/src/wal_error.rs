@@ -85,6 +85,10 @@ impl WalError {
         }
     }
 
+    /// The two actions of a rotation that come before the new segment has a name.
+    pub(crate) const PREPARE: &str = "prepare a segment in";
+    pub(crate) const NAME: &str = "name";
+
     /// Whether the disk was full.
     pub fn is_out_of_space(&self) -> bool {
         matches!(self, WalError::Io { source, .. } if out_of_space(source))

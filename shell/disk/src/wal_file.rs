@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use metastore_core::storage::wal::{
-    Encoder, Record, Replayed, SEGMENT_END_BYTES, SegmentHeader, WalIdentity, segment_end,
+    Encoder, Record, Replay, Replayed, SEGMENT_END_BYTES, SegmentHeader, WalIdentity, segment_end,
 };
 
 use self::reopen::{interrupted_identity, reopen, sync_sealed, write_end};
@@ -21,7 +21,7 @@ use crate::segment_files::{
 use crate::wal_error::WalError;
 use crate::wal_reader::{BatchIndex, WalReader};
 pub use crate::wal_recovery::TornSegment;
-use crate::wal_recovery::{SealedSegment, SegmentChain, read_chain};
+use crate::wal_recovery::{SealedSegment, SegmentChain, read_chain, replay_chain};
 use segment_head::SegmentHead;
 
 mod reopen;
@@ -67,6 +67,8 @@ pub struct WalOptions {
     pub first_segment_bytes_max: u64,
     /// Whether to fsync. Without fsync nothing is durable, and a machine crash may leave the WAL unusable.
     pub sync: bool,
+    /// The bytes of entries that [`Wal::open`] may return. See [`Replayed::is_too_long`].
+    pub replay_bytes_max: u64,
 }
 
 /// A batch that has been written, as reported to the callback of [`Wal::observe`].
@@ -190,8 +192,9 @@ impl<F: Files> Wal<F> {
         checkpoint: Option<u64>,
         options: WalOptions,
     ) -> Result<(Wal<F>, WalContents), WalError> {
+        let replay = Replay::new(checkpoint).within(options.replay_bytes_max);
         let chain =
-            read_chain(&*files, dir, identity, checkpoint)?.ok_or_else(|| WalError::Missing {
+            replay_chain(&*files, dir, identity, replay)?.ok_or_else(|| WalError::Missing {
                 dir: dir.to_owned(),
             })?;
         let SegmentChain {
@@ -292,7 +295,7 @@ impl<F: Files> Wal<F> {
         // Cleared only at the end, because any error is final.
         self.failed = true;
         if self.needed_bytes() > self.current.full_at {
-            self.rotate()?;
+            self.rotate().or_else(|it| self.segments.tolerate(it))?;
         }
         self.write_to_current()?;
         self.failed = false;
@@ -445,7 +448,7 @@ impl<F: Files> Wal<F> {
         let spare = self
             .segments
             .take(must)
-            .map_err(WalError::io("prepare a segment in", &self.dir))?;
+            .map_err(WalError::io(WalError::PREPARE, &self.dir))?;
         let Some(spare) = spare else { return Ok(()) };
         // Only the last segment may have anything after its batches.
         if self.current.end < self.current.reopened_bytes {
@@ -533,7 +536,7 @@ fn name_segment<F: Files>(
     write_durably(files, &spare.file, &path, &bytes, 0, sync)?;
     files
         .rename(&dir.join(SPARE_NAME), &path)
-        .map_err(WalError::io("name", &path))?;
+        .map_err(WalError::io(WalError::NAME, &path))?;
     if sync {
         files.sync_dir(dir).map_err(WalError::io("fsync", dir))?;
     }
@@ -580,6 +583,7 @@ impl Default for WalOptions {
             segment_bytes: 64 << 20,
             first_segment_bytes_max: 1 << 20,
             sync: true,
+            replay_bytes_max: u64::MAX,
         }
     }
 }

@@ -8,7 +8,9 @@ use std::sync::Arc;
 
 use metastore_core::mvcc::Wait;
 use metastore_core::raft::disk_op::{DiskReply, Read};
-use metastore_core::storage::wal::{RecordRef, SegmentHeader, read_batch};
+use metastore_core::storage::wal::{
+    BATCH_HEADER_BYTES, RecordRef, SegmentHeader, is_batch_header, read_batch,
+};
 use parking_lot::Mutex;
 
 use crate::files::Files;
@@ -24,6 +26,8 @@ struct Span {
     first_index: u64,
     segment: SegmentHeader,
     bytes: Range<u64>,
+    /// The offset of its last batch.
+    last_batch: u64,
 }
 
 /// Small batches share a span until it has this many bytes.
@@ -39,11 +43,12 @@ impl BatchIndex {
         {}
         match spans.back_mut() {
             Some(last) if last.segment == segment && bytes.end - last.bytes.start <= SPAN_BYTES => {
-                last.bytes.end = bytes.end
+                (last.last_batch, last.bytes.end) = (bytes.start, bytes.end)
             }
             _ => spans.push_back(Span {
                 first_index,
                 segment,
+                last_batch: bytes.start,
                 bytes,
             }),
         }
@@ -56,6 +61,15 @@ impl BatchIndex {
             .pop_front_if(|it| it.segment.segment <= segment)
             .is_some()
         {}
+    }
+
+    /// The segments from the first to the last one with an entry.
+    fn segments(&self) -> Range<u64> {
+        let spans = self.0.lock();
+        let ends = spans.front().zip(spans.back());
+        ends.map_or(0..0, |(first, last)| {
+            first.segment.segment..last.segment.segment + 1
+        })
     }
 
     /// The span with the entry at `index`, and the first index of the next one.
@@ -86,6 +100,58 @@ impl<F: Files> WalReader<F> {
                 DiskReply::Values(records)
             }
         }
+    }
+
+    /// Checks that the segments which the WAL needs still have their names, and have not been emptied.
+    ///
+    /// # Errors
+    /// [`io::ErrorKind::NotFound`] with the name of a segment that is gone, or the system's error.
+    pub fn check_segments(&self) -> io::Result<()> {
+        for segment in self.batches.segments() {
+            // A write after a truncation leaves a hole.
+            self.check_at(segment, 0, "is gone or empty", |it| it[..8] != [0; 8])?;
+        }
+        let Some((span, _)) = self.batches.find(u64::MAX) else {
+            return Ok(());
+        };
+        let (segment, problem) = (span.segment, "lacks its newest entries");
+        self.check_at(segment.segment, span.last_batch, problem, |it| {
+            is_batch_header(it, &segment)
+        })?;
+        let end = span.bytes.end - BATCH_HEADER_BYTES as u64;
+        self.check_at(segment.segment, end, problem, |_| true)
+    }
+
+    /// Fails with `problem` unless the segment has valid bytes at `offset`.
+    fn check_at(
+        &self,
+        segment: u64,
+        offset: u64,
+        problem: &str,
+        is_valid: impl Fn(&[u8]) -> bool,
+    ) -> io::Result<()> {
+        use io::ErrorKind::{NotFound, UnexpectedEof};
+        let (path, mut bytes) = (segment_path(&self.dir, segment), [0; BATCH_HEADER_BYTES]);
+        let file = self.files.open_reader(&path);
+        let is_lost = match file.and_then(|it| it.fill(&mut bytes, offset, Wait::ForDisk)) {
+            Ok(()) => !is_valid(&bytes),
+            Err(error) if matches!(error.kind(), NotFound | UnexpectedEof) => true,
+            Err(error) => return Err(error),
+        };
+        // It may have been dropped meanwhile.
+        match is_lost && self.batches.segments().contains(&segment) {
+            true => Err(io::Error::new(
+                NotFound,
+                format!("{} {problem}", path.display()),
+            )),
+            false => Ok(()),
+        }
+    }
+
+    /// The first of these entries, and those that can be read together with it.
+    pub(crate) fn first_entries(&self, indexes: Range<u64>) -> Vec<Vec<u8>> {
+        let end = self.batches.find(indexes.start).map_or(0, |it| it.1);
+        self.entries(indexes.start..end.min(indexes.end))
     }
 
     fn entries(&self, mut indexes: Range<u64>) -> Vec<Vec<u8>> {

@@ -79,6 +79,16 @@ pub fn read_chain(
     identity: WalIdentity,
     checkpoint: Option<u64>,
 ) -> Result<Option<SegmentChain>, WalError> {
+    replay_chain(files, dir, identity, Replay::new(checkpoint))
+}
+
+/// Like [`read_chain`], with a replay that may have a limit.
+pub(crate) fn replay_chain(
+    files: &impl Files,
+    dir: &Path,
+    identity: WalIdentity,
+    replay: Replay,
+) -> Result<Option<SegmentChain>, WalError> {
     let segments = list_segments(files, dir).map_err(WalError::io("list", dir))?;
     let Some((&newest, older)) = segments.split_last() else {
         return Ok(None);
@@ -87,7 +97,7 @@ pub fn read_chain(
         files,
         dir,
         chain: wal::Chain::new(identity),
-        replay: Replay::new(checkpoint),
+        replay,
         next_index: 0,
         batches: BatchIndex::default(),
         buffer: Vec::new(),

@@ -79,8 +79,7 @@ async fn hand_over(admin: Arc<AdminState>, drain: Drain) {
         let mut pause = LEADER_CHECK_INTERVAL;
         if admin.context.published().leader == Some(id) {
             let members = status::of_all(&admin).await.unwrap_or_default();
-            // The lag of a member with an older release is not known.
-            match successors(id, &members).min_by_key(|it| (!it.error.is_empty(), it.lag)) {
+            match successors(id, &members).min_by_key(|it| it.lag) {
                 // After a failure it still leads, and tries again.
                 Some(next) => drop(admin.context.member.transfer_leader(None, next.id).await),
                 None => pause = Duration::from_secs(1),

@@ -62,6 +62,8 @@ async fn watchers(admin: &AdminState) -> Vec<Watchers> {
 fn status(admin: &AdminState) -> MemberStatus {
     let (published, connections) = (admin.context.published(), admin.clients.list());
     let streams = connections.iter().map(|it| it.shutdown.movable_streams());
+    let mut problems = admin.conflicts.problems();
+    problems.extend(admin.troubles.problem(&published));
     MemberStatus {
         version: env!("CARGO_PKG_VERSION").into(),
         leader: published.leader.unwrap_or(0),
@@ -86,7 +88,9 @@ fn status(admin: &AdminState) -> MemberStatus {
         }),
         certificates: certificates::list(admin),
         list_problem: admin.membership_log.list_problem(),
-        problems: admin.conflicts.problems(),
+        problems,
+        has_trouble: published.trouble.is_some(),
+        has_dropped_out: published.has_dropped_out,
         // A member that is catching up may be at an entry from before a fork.
         history_id: match admin.context.has_joined(&published) {
             true => published.cluster.history_id,

@@ -14,7 +14,7 @@ use super::state::AdminState;
 use crate::peers::admin::ask_all;
 
 /// The error shown for a member that is running but does not know the query.
-pub(super) const OLDER_RELEASE: &str = "the member runs an older release that does not report this";
+const OLDER_RELEASE: &str = "the member runs an older release that does not report this";
 
 /// How long a member may take to read its access log.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(5);

@@ -6,7 +6,6 @@ use indicatif::{BinaryBytes, DecimalBytes};
 use metastore_proto::metastorepb::{Alarm, MemberStatus, OverviewResponse, PrefixUsage, Problem};
 
 use super::certificates::expiry;
-use super::members::OLDER_RELEASE;
 use super::status::{LAG_MAX, is_working_voter, quorum};
 
 /// A mean sync above this is slow. etcd's guide asks for 10 ms at the 99th percentile.
@@ -42,7 +41,8 @@ pub(super) fn find(overview: &OverviewResponse) -> Vec<Problem> {
     all.extend(overview.alarms.iter().map(|it| of_alarm(it, overview)));
     all.extend(members.iter().filter_map(|it| of_member(it, overview)));
     all.extend(of_desired_members(overview));
-    if overview.alarms.is_empty() {
+    // A member in trouble may say that it has no room, whatever the size of the store.
+    if overview.alarms.is_empty() && members.iter().all(|it| !it.has_trouble) {
         all.extend(of_space(overview));
     }
     let prefixes = overview.quotas.iter().flat_map(|it| &it.prefixes);
@@ -69,10 +69,6 @@ fn critical(what: impl Into<String>, remedy: impl Into<String>) -> Problem {
     }
 }
 
-fn is_reached(member: &MemberStatus) -> bool {
-    member.error.is_empty() || member.error == OLDER_RELEASE
-}
-
 /// A forced member keeps its ids, so it still answers the members that it has left.
 fn of_histories(members: &[MemberStatus]) -> Option<Problem> {
     let mut known = members
@@ -91,9 +87,10 @@ fn of_histories(members: &[MemberStatus]) -> Option<Problem> {
 
 /// A member on an old volume can lead the cluster as it once was, under the same ids.
 fn of_leaders(members: &[MemberStatus]) -> Option<Problem> {
-    let mut leaders = members
-        .iter()
-        .filter(|it| it.leader == it.id && !it.has_yielded);
+    // A member whose disk hangs cannot record its successor.
+    let mut leaders = members.iter().filter(|it| {
+        it.leader == it.id && !it.has_yielded && !it.is_disk_stalled && !it.has_trouble
+    });
     let (one, other) = (leaders.next()?, leaders.next()?);
     Some(critical(
         format!("{} and {} both act as the leader.", one.name, other.name),
@@ -104,7 +101,7 @@ fn of_leaders(members: &[MemberStatus]) -> Option<Problem> {
 fn of_quorum(members: &[MemberStatus]) -> Option<Problem> {
     let voters = || members.iter().filter(|it| !it.is_learner);
     let (reached, needed) = (
-        voters().filter(|it| is_reached(it)).count(),
+        voters().filter(|it| it.error.is_empty()).count(),
         quorum(members),
     );
     if reached < needed {
@@ -153,10 +150,16 @@ fn of_alarm(alarm: &Alarm, overview: &OverviewResponse) -> Problem {
             format!("The alarm {kind} was raised by hand, and it blocks writes."),
             "`metastore migrate` raises it at the cut-over. If it is not intended, run `etcdctl alarm disarm`.",
         ),
+        "NOSPACE" if member.is_some_and(|it| it.has_trouble) => critical(
+            format!("Writes that add data are rejected (NOSPACE), because a quorum needs {name}."),
+            format!(
+                "Solve the problem of {name}, or bring back the other members. The alarm clears itself."
+            ),
+        ),
         "NOSPACE" => critical(
             format!("The store is full (NOSPACE on {name}). Writes that add data are rejected."),
             format!(
-                "The console's Space page shows what has grown. Delete keys, then {}. Or restart all members with a higher `--quota-backend-bytes`: the smallest value applies, unless memory or free disk space allows less, which the log would say. The alarm clears itself.",
+                "The console's Space page shows what has grown. Delete keys, then {}. Or restart all members with a higher `--quota-backend-bytes`: the smallest value applies, unless the memory or the free disk space of a quorum allows less, which the log would say. The alarm clears itself.",
                 COMPACTION
             ),
         ),
@@ -181,9 +184,9 @@ fn of_member(member: &MemberStatus, overview: &OverviewResponse) -> Option<Probl
             format!("{name} is joining as a learner."),
             "It is promoted when it has caught up. If this persists, read its log.",
         )
-    } else if !is_reached(member) {
+    } else if !member.error.is_empty() {
         of_silent_member(member, overview)
-    } else if !member.error.is_empty() || member.has_yielded {
+    } else if !member.error.is_empty() || member.has_yielded || member.has_trouble {
         return None;
     } else if member.is_disk_stalled {
         critical(
@@ -202,7 +205,7 @@ fn of_member(member: &MemberStatus, overview: &OverviewResponse) -> Option<Probl
             ),
             "Check its disk. Its log names the keys. If no other member has them, overwrite or delete these keys, and compact.",
         )
-    } else if member.lag > LAG_MAX {
+    } else if member.lag > LAG_MAX || member.is_stuck {
         warning(
             format!(
                 "{name} is {} entries behind. Its reads wait, or are stale.",
@@ -381,7 +384,7 @@ fn of_last_minutes(member: &MemberStatus) -> Vec<Problem> {
 fn of_releases(members: &[MemberStatus]) -> Option<Problem> {
     let releases: BTreeSet<_> = members
         .iter()
-        .filter(|it| is_reached(it))
+        .filter(|it| it.error.is_empty())
         .map(|it| &it.version)
         .collect();
     (releases.len() > 1).then(|| {
@@ -484,10 +487,7 @@ mod tests {
                 "The backups of m1 fail.",
             ),
             (
-                |it| {
-                    (it.members[1].error, it.members[1].version) =
-                        (OLDER_RELEASE.into(), String::new())
-                },
+                |it| it.members[1].version = "9.9.9".into(),
                 "The members run different",
             ),
             (

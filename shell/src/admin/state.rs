@@ -10,6 +10,7 @@ use super::counters::RecentCounters;
 use crate::admission::Context;
 use crate::clients::Clients;
 use crate::config::{Config, Console};
+use crate::disk::troubles::Troubles;
 use crate::member::conflicts::Conflicts;
 use crate::member::membership_log::MembershipLog;
 use crate::peers::admin::AdminQueue;
@@ -33,6 +34,7 @@ pub(crate) struct AdminState {
     pub(super) queries: AdminQueue,
     pub(super) membership_log: MembershipLog,
     pub(super) conflicts: Conflicts,
+    pub(super) troubles: Troubles,
     /// The runtimes of the connection threads, which own the watchers.
     pub(super) threads: Mutex<Vec<Handle>>,
     /// The sizes of the largest prefixes, oldest sample first.
@@ -47,7 +49,7 @@ impl AdminState {
         dialer: Dialer,
         connectivity: PeerConnectivity,
         queries: AdminQueue,
-        (membership_log, conflicts): (MembershipLog, Conflicts),
+        (membership_log, conflicts, troubles): (MembershipLog, Conflicts, Troubles),
     ) -> Self {
         let console = config.console;
         Self {
@@ -72,6 +74,7 @@ impl AdminState {
             queries,
             membership_log,
             conflicts,
+            troubles,
             threads: Mutex::default(),
             space: Mutex::default(),
         }

@@ -3,18 +3,23 @@
 //! A read is first tried on the connection thread with a low work limit. If it exceeds the limit, it is tried again on
 //! other threads, in each of the [`READ_CLASSES`] in order. Reads count keys before they collect them, so a failed
 //! attempt is cheap. Each connection has only a few permits per class, so connections are served fairly.
+//!
+//! Those permits share the processors. A read that only waits for the disk takes one of the [`READERS`] instead.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, LazyLock};
+use std::time::Duration;
 
 use metastore_core::api::error::{ApplyError, KvError};
 use metastore_core::mvcc::work::Work;
+use metastore_core::mvcc::{Damage, Record};
 use metastore_core::state::published::Published;
 use tokio::sync::Semaphore;
+use tokio::time::Instant;
 use tonic::Status;
 
+use super::context::Context;
 use super::request::AdmittedRequest;
-use super::values;
 use crate::metrics::Wait;
 use crate::overload::{READ_CLASSES, parallel_reads};
 use crate::rpc::{deadline, status};
@@ -27,6 +32,11 @@ pub(crate) const LAST_CLASS: usize = READ_CLASSES.len() - 1;
 
 static PERMITS: LazyLock<[Semaphore; READ_CLASSES.len()]> =
     LazyLock::new(|| READ_CLASSES.map(|_| Semaphore::new(parallel_reads())));
+
+/// The reads that may wait for the disk at the same time.
+static READERS: Semaphore = Semaphore::const_new(16);
+
+const REPAIR_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Reads from the published view. `read` returns [`KvError::TooManyOperations`] if it exceeds the limit of its work.
 pub(crate) async fn run<T: Send + 'static>(
@@ -70,7 +80,7 @@ pub(crate) async fn run_from<T: Send + 'static>(
                 .await
                 .map_err(|it| Status::internal(it.to_string()))?
             {
-                (_, Some(damage)) => drop(values::repaired(&request.context, &damage).await?),
+                (_, Some(damage)) => drop(repaired(&request.context, &damage).await?),
                 (Err(ApplyError::Kv(KvError::TooManyOperations)), _) => class += 1,
                 (result, _) => {
                     return result.map_err(|error| status::from_request_error(&error.into()));
@@ -80,6 +90,35 @@ pub(crate) async fn run_from<T: Send + 'static>(
         unreachable!("the last class has no limit")
     };
     deadline::with_deadline(call.client_deadline(), tries).await?
+}
+
+/// Waits until the published view has an intact copy of a damaged value.
+pub(crate) async fn repaired(context: &Context, damage: &Damage) -> Result<Record, Status> {
+    let deadline = Instant::now() + 2 * context.limits.election_timeout;
+    loop {
+        let (published, record) = (Arc::clone(&context.published()), damage.record.clone());
+        let is_compacted = published.view.own_copy(&record).is_none();
+        let is_hopeless = published.members.len() < 2 || Instant::now() > deadline;
+        match on_reader(move || published.view.repaired(&record)).await? {
+            Some(record) => return Ok(record),
+            // A repeated request does not need the value any more.
+            None if is_compacted => return Err(Status::unavailable(damage.to_string())),
+            None if is_hopeless => return Err(Status::data_loss(damage.to_string())),
+            None => tokio::time::sleep(REPAIR_POLL_INTERVAL).await,
+        }
+    }
+}
+
+/// Runs `read` on a thread that may wait for the disk.
+pub(crate) async fn on_reader<T: Send + 'static>(
+    read: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, Status> {
+    let permit = READERS.acquire().await.expect("it is never closed");
+    let reading = tokio::task::spawn_blocking(move || {
+        let _permit = permit;
+        read()
+    });
+    reading.await.map_err(|_| status::server_stopped())
 }
 
 #[derive(Default)]
@@ -103,10 +142,7 @@ mod tests {
     use metastore_core::mvcc::Store;
     use metastore_core::state::published::Published;
 
-    use tokio::time::Instant;
-
     use super::*;
-    use crate::admission::Context;
 
     #[tokio::test]
     async fn a_running_read_ends_when_its_client_gives_up() {

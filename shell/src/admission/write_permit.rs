@@ -49,6 +49,9 @@ impl AdmittedRequest {
             let bytes = usize::try_from(work * BYTES_PER_UNIT).unwrap_or(usize::MAX);
             // Writes in flight can also enlarge the response, so every read has a cost, even that of a missing key.
             let cost = bytes.max(request_bytes).max(reads * FREE_BYTES);
+            if reads > 0 && bytes.saturating_sub(request_bytes) >= self.call.response_bytes_max() {
+                Box::pin(self.call.wait_for_oversize_permit()).await;
+            }
             if self.call.try_write_permit(cost) {
                 if reads > 0 {
                     self.call

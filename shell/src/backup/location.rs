@@ -82,9 +82,19 @@ impl Location {
 
     /// Lists the backups in all folders.
     pub async fn catalog(&self) -> Result<Catalog> {
+        Ok(Catalog::new(&names::folders(&self.paths().await?)))
+    }
+
+    /// Whether there is any backup, even one that only an earlier release can restore.
+    pub(crate) async fn has_backups(&self) -> Result<bool> {
+        let paths = self.paths().await?;
+        let catalog = Catalog::new(&names::folders(&paths));
+        Ok(!catalog.series().is_empty() || paths.iter().any(|it| names::is_too_old(it)))
+    }
+
+    async fn paths(&self) -> Result<Vec<String>> {
         let paths = self.store.list(None).map_ok(|it| it.location.to_string());
-        let paths: Vec<_> = paths.try_collect().await.map_err(flatten)?;
-        Ok(Catalog::new(&names::folders(&paths)))
+        paths.try_collect().await.map_err(flatten)
     }
 
     /// Lists the objects directly inside a folder.

@@ -4,10 +4,9 @@
 //! CLUSTER/MEMBER/SERIES/NUMBER-TIME-REVISION-CHECKSUM-INDEX-DIGEST-HISTORY.db    a snapshot
 //! CLUSTER/MEMBER/SERIES/NUMBER-…-HISTORY.changes                                 the revisions since the file before it
 //! CLUSTER/MEMBER/SERIES/NUMBER-…-HISTORY.db.verified                             the marker of a snapshot
-//! CLUSTER/MEMBER/TIME-REVISION-CHECKSUM.db                                       a legacy file
 //! ```
 //!
-//! `SERIES` is a random number, with `-after-REVISION-CHECKSUM` if the series follows legacy files.
+//! `SERIES` is a random number. Release 0.2.0 may have added a hyphen and more.
 
 use std::collections::BTreeMap;
 
@@ -38,17 +37,11 @@ pub fn of_file(file: &BackupFile) -> String {
         history_id,
     } = file.position;
     let extension = if file.is_snapshot() { "db" } else { "changes" };
-    let middle = format!(
-        "{}-{revision}-{checksum:08x}",
+    format!(
+        "{}-{}-{revision}-{checksum:08x}-{index}-{digest:08x}-{history_id:x}.{extension}",
+        number(file),
         time(file).format(TIME_FORMAT)
-    );
-    match file.is_legacy() {
-        true => format!("{middle}.{extension}"),
-        false => format!(
-            "{}-{middle}-{index}-{digest:08x}-{history_id:x}.{extension}",
-            number(file)
-        ),
-    }
+    )
 }
 
 pub(super) fn of_object(object: &Object) -> String {
@@ -62,10 +55,7 @@ pub(super) fn of_object(object: &Object) -> String {
 pub fn parse_object(name: &str) -> Option<Object> {
     let (stem, extension) = name.trim_end_matches(MARKER).rsplit_once('.')?;
     let [number, time, revision, checksum, index, digest, history_id] =
-        match stem.split('-').collect::<Vec<_>>()[..] {
-            [time, revision, checksum] => ["0", time, revision, checksum, "0", "0", "0"],
-            ref parts => parts.try_into().ok()?,
-        };
+        Vec::from_iter(stem.split('-')).try_into().ok()?;
     let time = NaiveDateTime::parse_from_str(time, TIME_FORMAT).ok()?;
     let file = BackupFile {
         number: number.parse().ok()?,
@@ -87,34 +77,20 @@ pub fn parse_object(name: &str) -> Option<Object> {
         .find(|it| of_object(it) == name)
 }
 
+/// Whether this is the path of a backup from before release 0.2.0. Their names began with the time.
+pub(super) fn is_too_old(path: &str) -> bool {
+    let name = path.rsplit('/').next().unwrap_or(path);
+    NaiveDateTime::parse_and_remainder(name, TIME_FORMAT).is_ok()
+}
+
 /// The folder of a series, with a trailing slash.
 pub(super) fn of_series(series: SeriesId) -> String {
-    match series.after_legacy {
-        None => format!("{:016x}/", series.random),
-        Some(it) => format!(
-            "{:016x}-after-{}-{:08x}/",
-            series.random, it.revision, it.checksum
-        ),
-    }
+    format!("{:016x}/", series.random)
 }
 
 fn parse_series(name: &str) -> Option<SeriesId> {
-    let (random, after_legacy) = match name.split('-').collect::<Vec<_>>()[..] {
-        [random] => (random, None),
-        [random, "after", revision, checksum] => {
-            let position = Position {
-                revision: revision.parse().ok()?,
-                checksum: u32::from_str_radix(checksum, 16).ok()?,
-                ..Position::default()
-            };
-            (random, Some(position))
-        }
-        _ => return None,
-    };
-    Some(SeriesId {
-        random: u64::from_str_radix(random, 16).ok()?,
-        after_legacy,
-    })
+    let random = u64::from_str_radix(name.split('-').next()?, 16).ok()?;
+    Some(SeriesId { random })
 }
 
 /// Groups the paths of a listing by folder. The listing may start at any level, so the upper folder names may be
@@ -124,13 +100,12 @@ pub(super) fn folders(paths: &[String]) -> Vec<Folder> {
     for path in paths {
         let (folder, name) = path.split_at(path.rfind('/').map_or(0, |at| at + 1));
         if let Some(object) = parse_object(name) {
-            let key = (folder, !object.file().is_legacy());
-            folders.entry(key).or_default().push(object);
+            folders.entry(folder).or_default().push(object);
         }
     }
-    let folder = |((path, is_series), objects): ((&str, bool), _)| {
+    let folder = |(path, objects): (&str, _)| {
         let mut names = path.split_terminator('/').rev();
-        let series = is_series.then(|| parse_series(names.next()?)).flatten();
+        let series = names.next().and_then(parse_series);
         Folder {
             path: path.into(),
             series,
@@ -146,12 +121,11 @@ pub(super) fn folders(paths: &[String]) -> Vec<Folder> {
 mod tests {
     use super::*;
 
-    const LEGACY: &str = "19700101T000001.000Z-5-0000000a.db";
     const CHANGES: &str = "0000000002-19700101T000001.000Z-6-0000000b-9-0000000c-d.changes";
 
     #[test]
     fn only_exact_names_are_backups() {
-        for name in [LEGACY, CHANGES, &format!("{CHANGES}.verified")] {
+        for name in [CHANGES, &format!("{CHANGES}.verified")] {
             assert_eq!(of_object(&parse_object(name).unwrap()), name);
             for other in [
                 format!("{name}#1"),
@@ -165,19 +139,15 @@ mod tests {
     }
 
     #[test]
-    fn a_series_and_the_legacy_files_above_it_are_of_one_member_at_every_level() {
-        let series = "00000000000000ff-after-5-0000000a/";
-        for above in ["", "m/", "c/m/", "prefix/c/m/"] {
-            let paths = [
-                format!("{above}{LEGACY}"),
-                format!("{above}{series}{CHANGES}"),
-            ];
-            let [old, new] = &folders(&paths)[..] else {
-                panic!("not two folders");
-            };
-            assert_eq!((&old.cluster, &old.member), (&new.cluster, &new.member));
-            assert_eq!(new.series.map(of_series).as_deref(), Some(series));
-            assert_eq!(old.series, None);
+    fn a_series_is_recognized_at_every_level() {
+        for (above, cluster, member) in [("", "", ""), ("m/", "", "m"), ("c/m/", "c", "m")] {
+            for series in ["00000000000000ff", "00000000000000ff-after-5-0000000a"] {
+                let [folder] = &folders(&[format!("{above}{series}/{CHANGES}")])[..] else {
+                    panic!("not one folder");
+                };
+                assert_eq!((&*folder.cluster, &*folder.member), (cluster, member));
+                assert_eq!(folder.series, Some(SeriesId { random: 255 }));
+            }
         }
     }
 }

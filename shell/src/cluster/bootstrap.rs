@@ -246,8 +246,7 @@ impl Bootstrap {
 /// data, and with them its votes and the writes that it acknowledged, so it must not count as a member any more.
 ///
 /// If nobody responds in time, the member starts. That is safe, because the others reject its new data directory (see
-/// `core/src/member/peer_directories.rs`). Asking first only refuses it before anything is written, and covers peers of
-/// older releases.
+/// `core/src/member/cluster/peer_directories.rs`). Asking first only refuses it before anything is written.
 fn bootstrap_new_cluster(config: &Config, dialer: &Dialer) -> Result<Bootstrap, BootstrapError> {
     let bootstrap = from_flags(config)?;
     let MemberIdentity {

@@ -202,8 +202,8 @@ async fn has_no_backups(config: &Config) -> bool {
     else {
         return true;
     };
-    match async { Location::create(&backup.url)?.catalog().await }.await {
-        Ok(catalog) => catalog.series().is_empty(),
+    match async { Location::create(&backup.url)?.has_backups().await }.await {
+        Ok(has_backups) => !has_backups,
         Err(error) => {
             tracing::warn!(
                 error = format!("{error:#}"),

@@ -14,6 +14,11 @@ impl Config {
         self.initial_cluster_state == ClusterState::Auto
     }
 
+    /// Whether the member has that state and lists others, from which it could get its data again.
+    pub fn is_managed_with_others(&self) -> bool {
+        self.is_managed() && self.initial_cluster.len() > 1
+    }
+
     /// The [`MemberList`](metastore_core::api::join::MemberList) to publish. It is empty unless the state is `auto`.
     pub(crate) fn member_list(&self) -> String {
         let members = self.initial_cluster.iter().filter(|_| self.is_managed());

@@ -10,6 +10,7 @@ use metastore_disk::files::Files;
 use metastore_disk::store::StoreFiles;
 use tokio::sync::watch;
 
+use crate::disk::troubles::Troubles;
 use crate::metrics;
 use crate::sync::mpsc::{Receiver, RecvTimeoutError};
 use crate::sync::thread::{self, JoinHandle};
@@ -29,6 +30,7 @@ pub(crate) fn spawn(
     mut store: StoreFiles<impl Files>,
     jobs: Receiver<Job>,
     has_obsolete_files: watch::Sender<bool>,
+    troubles: Troubles,
     mut on_done: impl FnMut(Input) + Send + 'static,
 ) -> io::Result<JoinHandle<()>> {
     // It keeps the normal priority, because apply waits for it when values fill their budget.
@@ -43,8 +45,10 @@ pub(crate) fn spawn(
                     false => jobs.recv().map_err(|_| RecvTimeoutError::Disconnected),
                 };
                 let result = match job {
-                    Ok(Job::Checkpoint(checkpoint)) => write(&mut store, &checkpoint),
-                    Ok(Job::Stage(call, stage)) => Input::DiskReply(call, store.stage(&stage)),
+                    Ok(job) => troubles.during_job(|| match job {
+                        Job::Checkpoint(checkpoint) => write(&mut store, &checkpoint, &troubles),
+                        Job::Stage(call, stage) => Input::DiskReply(call, store.stage(&stage)),
+                    }),
                     Err(RecvTimeoutError::Timeout) => continue,
                     Err(RecvTimeoutError::Disconnected) => return,
                 };
@@ -60,27 +64,30 @@ pub(crate) fn spawn(
         })
 }
 
-fn write(store: &mut StoreFiles<impl Files>, checkpoint: &Checkpoint) -> Input {
+fn write(
+    store: &mut StoreFiles<impl Files>,
+    checkpoint: &Checkpoint,
+    troubles: &Troubles,
+) -> Input {
     let (_timer, index) = (metrics::CHECKPOINT_SECONDS.start_timer(), checkpoint.index);
     let (result, files) = match store.write(checkpoint) {
         Ok(written) => {
-            let bytes = written
-                .files
-                .as_ref()
-                .map_or(written.bytes, |it| it.bytes());
+            let bytes = written.files.bytes();
             // With a small budget for values there are many of these in a second.
-            match checkpoint.plan.as_ref().is_some_and(|it| it.is_urgent) && !checkpoint.awaited {
+            match checkpoint.plan.is_urgent && !checkpoint.awaited {
                 true => tracing::debug!(index, total_bytes = bytes, "wrote a checkpoint"),
                 false => tracing::info!(index, total_bytes = bytes, "wrote a checkpoint"),
             }
-            (Ok(written.bytes), written.files)
+            (Ok(written.bytes), Some(written.files))
         }
         Err(error) => {
             // The WAL keeps the entries that the checkpoint would have covered.
-            tracing::error!(error = %error, index, "cannot write a checkpoint; the WAL keeps growing until one succeeds");
+            tracing::error!(error = %error, index, "cannot write a checkpoint, and will try again; check the data disk");
+            metrics::CHECKPOINT_FAILURES.inc();
             (Err(error.to_string()), None)
         }
     };
+    troubles.note_checkpoint(result.clone().err());
     Input::Checkpointed {
         index,
         result,

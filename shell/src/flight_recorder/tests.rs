@@ -24,7 +24,7 @@ fn config() -> MemberConfig {
     MemberConfig {
         id: 1,
         version: metastore_core::state::cluster::VERSION,
-        directory_id: 0,
+        directory_id: 1,
         attributes: None,
         initial_members: Default::default(),
         known_members: Default::default(),

@@ -6,7 +6,7 @@ use std::future::poll_fn;
 use std::sync::Arc;
 use std::task::Poll;
 
-use bytes::{Buf, Bytes, BytesMut};
+use bytes::{Buf, Bytes};
 use futures_util::{Stream, StreamExt, TryStreamExt, stream};
 use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, StatusCode, Uri, header};
 use http_body_util::{BodyExt, StreamBody};
@@ -22,7 +22,7 @@ use crate::admission;
 use crate::overload::{Call, Pool, Unsent};
 use crate::peers::unary::check_status;
 use crate::rpc::large_message::StreamedReply;
-use crate::rpc::large_message::{LargeMessage, Pieces};
+use crate::rpc::large_message::{LargeMessage, Pieces, RESERVED_BYTES_MAX};
 use crate::rpc::methods::{self, Method};
 use crate::rpc::request_body::{Messages, PREFIX_BYTES};
 use crate::rpc::response_body::messages;
@@ -31,8 +31,10 @@ use crate::transport::incoming::Incoming;
 
 /// A longer unary response is sent in pieces of about this size, as the client reads them.
 const PIECE_BYTES: usize = 32 << 10;
-/// The memory of a message and its JSON, for each byte of the message.
-const JSON_MEMORY_FACTOR: usize = 4;
+/// The most JSON that a byte of a message usually makes.
+const JSON_MEMORY_FACTOR: usize = 8;
+/// The beginning of a stream's line.
+const RESULT: &str = "{\"result\":";
 const JSON: &str = "application/json";
 const TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
 
@@ -86,9 +88,9 @@ pub(super) async fn serve(
         .flatten()
     {
         Ok((Some(mut first), responses)) if is_stream => chunked(
-            stream::iter([result_line(first.piece(usize::MAX))])
+            stream::iter([Line::from([RESULT, &first.piece(usize::MAX), "}"].concat())])
                 .chain(responses.lines())
-                .map(|it| it + "\n"),
+                .map(|it| it.text + if it.is_complete { "\n" } else { "" }),
         ),
         Ok((only, _)) => {
             finish(call, Code::Ok);
@@ -142,6 +144,10 @@ pub(super) struct Responses {
     large: Option<LargeMessage>,
     /// Whole messages that were taken from the body.
     taken: Bytes,
+    /// The rest of a message whose line has been begun.
+    rest: Option<JsonWriter>,
+    /// The memory for that line.
+    memory: Option<Unsent>,
 }
 
 impl Responses {
@@ -193,6 +199,8 @@ impl Responses {
             streamed: head.extensions.remove(),
             large: head.extensions.remove(),
             taken: Bytes::new(),
+            rest: None,
+            memory: None,
         })
     }
 
@@ -228,7 +236,14 @@ impl Responses {
         }))
     }
 
-    async fn next_line(&mut self) -> Result<Option<String>, Status> {
+    /// The next line, or the next part of one.
+    async fn next_line(&mut self) -> Result<Option<Line>, Status> {
+        if let Some(rest) = self.rest.take() {
+            return self
+                .continue_line(rest, String::new(), PIECE_BYTES)
+                .await
+                .map(Some);
+        }
         let large = self.large.clone();
         // Only a poll of the body fills the slot, so this needs no waker.
         let large = poll_fn(|_| {
@@ -240,51 +255,99 @@ impl Responses {
         tokio::select! {
             biased;
             message = self.next() => match message? {
-                Some(message) => Ok(Some(result_line(json_pieces(message).try_collect().await?))),
+                Some(message) => self.continue_line(message, RESULT.into(), usize::MAX).await.map(Some),
                 None => Ok(None),
             },
             (bytes, pieces) = large => self.large_line(bytes, pieces).await.map(Some),
         }
     }
 
-    /// A line is made at once. So a large one waits for its memory, and is made on another thread.
-    async fn large_line(&mut self, bytes: usize, mut pieces: Pieces) -> Result<String, Status> {
-        let memory = Unsent::wait_for_capacity(&self.call, bytes * JSON_MEMORY_FACTOR).await?;
-        let descriptor = self.method.details().descriptor.output();
-        let mut message = BytesMut::with_capacity(PREFIX_BYTES + bytes);
-        while let Some(piece) = pieces.next().await {
-            message.extend_from_slice(&piece?);
+    /// Some clients take each chunk of HTTP for one message. So a line is made at once if the budget can ever hold it.
+    async fn large_line(&mut self, bytes: usize, mut pieces: Pieces) -> Result<Line, Status> {
+        // Base64 alone adds a third.
+        let most = self.call.response_bytes_max();
+        let room = match bytes + bytes / 3 <= most {
+            true => most.min(bytes * JSON_MEMORY_FACTOR),
+            false => PIECE_BYTES,
+        };
+        let reserved = room.max(bytes.min(RESERVED_BYTES_MAX));
+        self.memory = Some(Unsent::wait_for_capacity(&self.call, reserved).await?);
+        let mut first = Bytes::from(pieces.next().await.expect("there is a prefix")?);
+        first.advance(PREFIX_BYTES);
+        let (later_bytes, descriptor) = (
+            bytes - first.len(),
+            self.method.details().descriptor.output(),
+        );
+        let mut message =
+            JsonWriter::new(Box::new(first), descriptor).followed_by(pieces, later_bytes);
+        self.call.rpc.get().inspect(|it| it.sent(bytes));
+        let mut text = String::with_capacity(room.min(bytes + bytes / 2));
+        text.extend([RESULT, &message.next_piece(PIECE_BYTES).await?]);
+        self.continue_line(message, text, room).await
+    }
+
+    /// Adds the JSON of `message` to `text`, until the line ends or has about `bytes_max` bytes.
+    async fn continue_line(
+        &mut self,
+        mut message: JsonWriter,
+        mut text: String,
+        bytes_max: usize,
+    ) -> Result<Line, Status> {
+        loop {
+            text += &message.next_piece(PIECE_BYTES).await?;
+            if message.is_done() {
+                self.memory = None;
+                return Ok(Line {
+                    text: text + "}",
+                    is_complete: true,
+                });
+            }
+            if text.len() + 2 * PIECE_BYTES >= bytes_max {
+                self.rest = Some(message);
+                return Ok(Line {
+                    text,
+                    is_complete: false,
+                });
+            }
             tokio::task::yield_now().await;
         }
-        let encoding = tokio::task::spawn_blocking(move || {
-            message.advance(PREFIX_BYTES);
-            (
-                result_line(JsonWriter::new(Box::new(message), descriptor).piece(usize::MAX)),
-                memory,
-            )
-        });
-        let (line, _memory) = encoding.await.map_err(|_| status::server_stopped())?;
-        self.call.rpc.get().inspect(|it| it.sent(bytes));
-        Ok(line)
     }
 
     /// Yields one line of JSON for each response, and a last line if the call ends with an error.
-    pub(super) fn lines(self) -> impl Stream<Item = String> + Send {
-        stream::unfold(Some(self), async |responses| {
+    pub(super) fn lines(self) -> impl Stream<Item = Line> + Send {
+        let lines = stream::unfold(Some(self), async |responses| {
             let mut responses = responses?;
+            let is_begun = responses.rest.is_some();
             let (deadline, next) = (responses.call.client_deadline(), responses.next_line());
             match deadline::with_deadline(deadline, next).await.flatten() {
-                Ok(Some(line)) => Some((line, Some(responses))),
+                Ok(Some(line)) => Some(([Some(line), None], Some(responses))),
                 end => {
                     let error = end.err();
                     finish(
                         &responses.call,
                         error.as_ref().map_or(Code::Ok, Status::code),
                     );
-                    Some((error_line(&error?), None))
+                    let cut = is_begun.then(|| String::new().into());
+                    Some(([cut, Some(error_line(&error?).into())], None))
                 }
             }
-        })
+        });
+        lines.flat_map(|it| stream::iter(it.into_iter().flatten()))
+    }
+}
+
+/// A line of a stream without its newline, or a part of one that is too large for the memory.
+pub(super) struct Line {
+    pub(super) text: String,
+    pub(super) is_complete: bool,
+}
+
+impl From<String> for Line {
+    fn from(text: String) -> Self {
+        Self {
+            text,
+            is_complete: true,
+        }
     }
 }
 
@@ -329,12 +392,6 @@ fn chunked(pieces: impl Stream<Item = String> + Send + 'static) -> Body {
     Body::new(StreamBody::new(
         pieces.map(|it| Ok::<_, Infallible>(Frame::data(Bytes::from(it)))),
     ))
-}
-
-/// In one piece: some clients take each chunk of HTTP for one message.
-fn result_line(mut line: String) -> String {
-    line.insert_str(0, "{\"result\":");
-    line + "}"
 }
 
 pub(super) fn error_line(status: &Status) -> String {

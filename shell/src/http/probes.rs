@@ -154,6 +154,10 @@ async fn read_a_key(context: &Context, serializable: bool) -> Result<(), String>
     if let Some(error) = &context.published().rejection {
         return Err(status::from_request_error(error).message().into());
     }
+    // A single member that has lost its files still reads.
+    if !serializable && context.published().has_dropped_out {
+        return Err("this member has dropped out; its log says why".into());
+    }
     let (read, limits) = (Operation::Read { serializable }, &context.limits.admission);
     let admission = admit(read, &context.published(), limits);
     if matches!(admission, Ok(Admission::ReadIndex)) {

@@ -12,6 +12,8 @@ use hyper_util::rt::TokioIo;
 use sha1::{Digest, Sha1};
 use tokio::sync::mpsc;
 use tokio_tungstenite::WebSocketStream;
+use tokio_tungstenite::tungstenite::protocol::frame::Frame;
+use tokio_tungstenite::tungstenite::protocol::frame::coding::{Data, OpCode};
 use tokio_tungstenite::tungstenite::protocol::{Message, Role, WebSocketConfig};
 use tonic::body::Body;
 
@@ -121,19 +123,21 @@ async fn run(
                 Ok(responses) => responses.lines().left_stream(),
                 Err(status) => {
                     gateway::finish(&call, status.code());
-                    stream::iter([gateway::error_line(&status)]).right_stream()
+                    stream::iter([gateway::error_line(&status).into()]).right_stream()
                 }
             }
         });
-    let mut lines = pin!(lines);
+    let (mut lines, mut is_complete) = (pin!(lines), true);
     // Nothing is read or made while a write waits, so a client that does not read holds one message.
     loop {
         let receive = async { (requests.reserve().await, socket.next().await) };
         let written = tokio::select! {
             line = lines.next() => match line {
                 Some(line) => {
-                    let _unsent = Unsent::new(Arc::clone(&call), line.len());
-                    socket.send(Message::text(line)).await
+                    let _unsent = Unsent::new(Arc::clone(&call), line.text.len());
+                    let is_first = std::mem::replace(&mut is_complete, line.is_complete);
+                    let kind = OpCode::Data(if is_first { Data::Text } else { Data::Continue });
+                    socket.send(Message::Frame(Frame::message(line.text, kind, line.is_complete))).await
                 }
                 None => return drop(socket.close(None).await),
             },

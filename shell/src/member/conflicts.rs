@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use metastore_core::api::history::History;
 use metastore_core::api::standing::{Findings, Rival, Yielded};
-use metastore_core::member::Output;
+use metastore_core::member::Report;
 use metastore_proto::metastorepb::Problem;
 
 use crate::sync::Mutex;
@@ -62,10 +62,10 @@ impl Conflicts {
         }
     }
 
-    pub(super) fn note_dispute(&self, output: &Output) {
-        match output {
-            Output::Corrupt { by_majority, .. } => self.found.lock().is_disputed = !by_majority,
-            Output::CorruptionCleared => self.found.lock().is_disputed = false,
+    pub(super) fn note_dispute(&self, report: &Report) {
+        match report {
+            Report::Corrupt { by_majority, .. } => self.found.lock().is_disputed = !by_majority,
+            Report::CorruptionCleared => self.found.lock().is_disputed = false,
             _ => {}
         }
     }

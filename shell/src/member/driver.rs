@@ -11,7 +11,7 @@ use arc_swap::ArcSwap;
 use metastore_core::api::error::RequestError;
 use metastore_core::api::response::MemberInfo;
 use metastore_core::api::standing::Yielded;
-use metastore_core::member::{Input, Member, Output};
+use metastore_core::member::{Input, Member, Output, Report, Stop};
 use metastore_core::mvcc::View;
 use metastore_core::raft::disk_op::DiskOp;
 use metastore_core::state::checkpoint::BadMetadata;
@@ -30,14 +30,14 @@ use super::membership_log::MembershipLog;
 use super::outbound_queue::{OutboundMessage, OutboundQueue};
 use super::pending_calls::{MemberResponse, ResponseQueue, Token};
 use super::queue::CallReceiver;
-use super::space_alarm;
 use super::view_feed::ViewFeed;
 use super::waiter::Waiter;
 use super::wal_queue::WalQueue;
-use super::wal_stall;
+use super::{space_alarm, wal_stall};
 use crate::auth::Tokens;
 use crate::disk::checkpoint_thread::Job;
 use crate::disk::read_threads::ReadThreads;
+use crate::disk::troubles::Troubles;
 use crate::flight_recorder::FlightRecorder;
 use crate::logging::member_names;
 use crate::metrics::{self, MemberMetrics, timeline};
@@ -72,6 +72,7 @@ pub(crate) struct Driver {
     pub(crate) tokens: Arc<Tokens>,
     pub(crate) membership_log: MembershipLog,
     pub(crate) conflicts: Conflicts,
+    pub(crate) troubles: Troubles,
     pub(crate) data_dir: PathBuf,
     pub(crate) group_commit: GroupCommit,
     pub(crate) metrics: MemberMetrics,
@@ -101,30 +102,8 @@ pub(crate) enum DriverExit {
     WalFailed(String),
     /// The cluster has this version, which this release does not support.
     TooOld(u32),
-    /// The member was removed from the cluster.
-    Removed,
-    /// The member gives up its id, to join the cluster with this id.
-    Retired(u64),
-    /// See [`Output::Resumes`]. The record of its yield is gone.
-    Resumes,
-    /// The member has applied an entry that its leader lacks or has replaced.
-    Diverged {
-        /// The leader.
-        leader: u64,
-        /// The index of the entry.
-        index: u64,
-    },
-    /// The leader lacks entries that this member has, and knows this member by a different data directory.
-    Disputed {
-        leader: u64,
-        index: u64,
-        member: u64,
-    },
-    /// The member used to have the data directory `known`, according to `peer` or, if that is `None`, the replicated
-    /// state.
-    LostDirectory { known: u64, peer: Option<u64> },
-    /// The entry at `index` needs a damaged value of `revision`, and there is no peer to ask.
-    ValueLost { index: u64, revision: i64 },
+    /// The member no longer participates.
+    Member(Stop),
 }
 
 /// A tenth of the time after which a WAL write counts as stalled with default flags.
@@ -283,43 +262,15 @@ impl Driver {
                 Output::AttributesPublished => self.attributes_published(),
                 Output::Compacted { revision } => self.metrics.compacted(revision),
                 Output::Send { to, message } => self.outbound.push(OutboundMessage { to, message }),
-                Output::Removed => self.exit = Some(DriverExit::Removed),
-                Output::Retired { cluster_id } => self.exit = Some(DriverExit::Retired(cluster_id)),
                 Output::Ask {
                     round,
                     urls,
                     question,
                 } => self.outbound_queue.ask((round, urls, question)),
                 Output::Findings(findings) => self.conflicts.set_findings(findings),
-                Output::Yielded(yielded) => self.store_yielded(&yielded),
-                Output::Resumes => match yielded::remove(&RealFiles, &self.data_dir) {
-                    Ok(()) => self.exit = Some(DriverExit::Resumes),
-                    Err(error) => {
-                        tracing::error!(%error, "this member need not have yielded, but cannot record that")
-                    }
-                },
-                Output::Diverged { leader, index } => {
-                    self.exit = Some(DriverExit::Diverged { leader, index });
-                }
-                Output::Disputed {
-                    leader,
-                    index,
-                    member,
-                } => {
-                    self.exit = Some(DriverExit::Disputed {
-                        leader,
-                        index,
-                        member,
-                    });
-                }
-                Output::LostDirectory { known, peer } => {
-                    self.exit = Some(DriverExit::LostDirectory { known, peer });
-                }
                 Output::Directories(check) => self.outbound_queue.set_directories(check),
-                Output::ValueLost { index, revision } => {
-                    self.exit = Some(DriverExit::ValueLost { index, revision })
-                }
-                report => {
+                Output::Stop(reason) => self.stop(reason),
+                Output::Report(report) => {
                     self.conflicts.note_dispute(&report);
                     log_report(report);
                 }
@@ -328,6 +279,18 @@ impl Driver {
         if let Some(recorder) = &mut self.recorder {
             recorder.end_step(now, &self.member);
         }
+    }
+
+    fn stop(&mut self, reason: Stop) {
+        if let Stop::Yielded(record) = reason {
+            return self.store_yielded(&record);
+        }
+        if reason == Stop::Resumes
+            && let Err(error) = yielded::remove(&RealFiles, &self.data_dir)
+        {
+            return tracing::error!(%error, "this member need not have yielded, but cannot record that");
+        }
+        self.exit = Some(DriverExit::Member(reason));
     }
 
     /// The member has left raft, so nothing waits for this thread. Its ports must open, so that it can tell its operator.
@@ -348,19 +311,21 @@ impl Driver {
             return;
         }
         self.log_leader_change(&published);
-        log_version_change(&self.published.load(), &published);
+        let before = self.published.load_full();
+        log_version_change(&before, &published);
         // Earlier views repeat old changes.
         if self.has_published_attributes {
-            self.membership_log
-                .note_changes(&self.published.load(), &published);
+            self.membership_log.note_changes(&before, &published);
         }
-        wal_stall::report(&self.published.load(), &published);
-        space_alarm::report(&self.published.load(), &published);
-        self.compaction_hasher
-            .record(&self.published.load(), &published);
+        wal_stall::report(&before, &published);
+        self.troubles.report(&before, &published);
+        space_alarm::report(&before, &published);
+        self.compaction_hasher.record(&before, &published);
         if let Some(views) = &self.compacted_views {
-            views.record(&self.published.load(), &published);
+            views.record(&before, &published);
         }
+        // The last reference is for the thread that drops views.
+        drop(before);
         let replaced = self.published.swap(Arc::clone(&published));
         if let Some(compactions) = &self.compactions
             && published.view.compact_revision() != replaced.view.compact_revision()
@@ -484,31 +449,30 @@ fn log_version_change(before: &Published, now: &Published) {
     }
 }
 
-/// Logs an output that needs no other action.
-fn log_report(output: Output) {
-    match output {
-        Output::SnapshotWithheld { target, differs } => log_withheld_snapshot(target, differs),
-        Output::Corrupt { index, by_majority } => log_corruption(index, by_majority),
-        Output::LearnerPromoted(id) => log_promotion(id),
-        Output::LockKeyCleanupFailed(error) => log_failed_cleanup(&error),
-        Output::CorruptionCleared => {
+fn log_report(report: Report) {
+    match report {
+        Report::SnapshotWithheld { target, differs } => log_withheld_snapshot(target, differs),
+        Report::Corrupt { index, by_majority } => log_corruption(index, by_majority),
+        // The membership log has a line for it.
+        Report::LearnerPromoted(_) => metrics::PROMOTIONS.inc(),
+        Report::LockKeyCleanupFailed(error) => log_failed_cleanup(&error),
+        Report::CorruptionCleared => {
             tracing::warn!(
                 "a majority has the same data as this member, so it serves requests again"
             );
         }
-        Output::ValuesRepaired { count } => {
+        Report::ValuesRepaired { count } => {
             metrics::VALUES_REPAIRED.inc_by(count);
             tracing::warn!(
                 count,
                 "repaired damaged values; check the disk of this member"
             );
         }
-        Output::AwaitsValue { index, revision } => tracing::error!(
+        Report::AwaitsValue { index, revision } => tracing::error!(
             index,
             revision,
             "this member applies nothing until a peer supplies a damaged value or a snapshot; start the other members"
         ),
-        _ => unreachable!("the driver performs all other outputs"),
     }
 }
 
@@ -527,14 +491,6 @@ fn log_corruption(index: u64, by_majority: bool) {
              running, compare their data, and replace the member that is wrong"
         ),
     }
-}
-
-fn log_promotion(id: u64) {
-    metrics::PROMOTIONS.inc();
-    tracing::info!(
-        promoted_member_id = format!("{id:x}"),
-        "promoted a learner that has caught up"
-    );
 }
 
 fn log_failed_cleanup(reason: &RequestError) {

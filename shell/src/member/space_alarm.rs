@@ -30,14 +30,14 @@ pub(super) fn report(before: &Published, now: &Published) {
             quota = quota.bytes,
             member_id,
             "the store is full, so writes that add data are rejected. Delete keys and compact, or raise \
-             --quota-backend-bytes; the smallest value among the voters applies"
+             --quota-backend-bytes; the smallest value among the voters applies, unless the disk of that member allows less"
         ),
         None => tracing::warn!(
             in_use = now.usage.memory_bytes,
             quota = memory.map(|it| it.bytes),
             member_id,
             "the store has reached the memory limit of member {member_id}, so writes that add data are rejected. \
-             Delete keys and compact, or raise that member's memory limit and restart it"
+             Delete keys and compact, or raise that member's memory limit"
         ),
     }
 }

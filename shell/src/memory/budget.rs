@@ -4,15 +4,16 @@
 //! readers and checkpoints retain data that has been compacted or overwritten. The raft log needs memory on top of
 //! that, and twice its size at startup, when it exists both as bytes and as decoded entries.
 
-use metastore_core::api::command::MemberAttributes;
 use metastore_core::config::ValueConfig;
-use metastore_core::config::{MemberConfig, MemberLimits};
+use metastore_core::config::{MemberConfig, MemoryShares};
 
 use super::{MemoryLimit, find_limit};
 
 /// How much memory the state and the raft log may use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct MemoryBudget {
+    /// The limit that it was derived from, in bytes.
+    limit_bytes: Option<u64>,
     /// The budget of the state in bytes, which is never 0, or `None` if no limit is known.
     pub(crate) state_bytes: Option<u64>,
     /// The budget in bytes for the WAL since the last checkpoint, and for the raft log in memory. A large state can
@@ -48,6 +49,13 @@ impl MemoryBudget {
             ),
         }
         budget
+    }
+
+    /// Whether the limit has changed since. One that cannot be read has not gone away.
+    pub(crate) fn is_outdated(&self) -> bool {
+        // Elsewhere, finding the limit starts a program.
+        cfg!(target_os = "linux")
+            && find_limit().is_some_and(|it| Some(it.bytes) != self.limit_bytes)
     }
 
     /// Like [`MemoryBudget::find`], without logging.
@@ -103,24 +111,28 @@ impl MemoryBudget {
 
     /// Adjusts a member's settings to fit this budget.
     pub(crate) fn apply_to(self, settings: MemberConfig) -> MemberConfig {
-        let held = usize::try_from(self.log_bytes).unwrap_or(usize::MAX);
-        MemberConfig {
-            attributes: settings.attributes.map(|attributes| MemberAttributes {
-                memory_quota_bytes: self.state_bytes.unwrap_or_default(),
-                ..attributes
-            }),
+        let mut settings = MemberConfig {
             values: self.values,
-            checkpoint_wal_bytes: settings.checkpoint_wal_bytes.min(self.log_bytes),
-            limits: MemberLimits {
-                log_bytes_held_max: settings.limits.log_bytes_held_max.min(held),
-                ..settings.limits
-            },
             ..settings
+        };
+        settings.set_memory(self.shares());
+        settings
+    }
+
+    /// The part of this budget that a running member can change.
+    pub(crate) fn shares(self) -> MemoryShares {
+        MemoryShares {
+            quota_bytes: self.state_bytes.unwrap_or_default(),
+            value_bytes: self.values.budget_bytes,
+            slack_bytes: self.values.slack_bytes,
+            wal_bytes: self.log_bytes,
+            log_bytes: usize::try_from(self.log_bytes).unwrap_or(usize::MAX),
         }
     }
 
     pub(crate) fn unlimited() -> Self {
         Self {
+            limit_bytes: None,
             state_bytes: None,
             log_bytes: LOG_BYTES_MAX,
             values: ValueConfig::with_budget(VALUE_BYTES_MAX),
@@ -134,6 +146,7 @@ impl MemoryBudget {
         // A third, because the state needs it twice, and the allocator adds to that. Measured with values of 16 bytes
         // to 100 kB.
         Self {
+            limit_bytes: Some(limit.bytes),
             state_bytes: Some((rest / 3).max(1)),
             log_bytes,
             values: ValueConfig {

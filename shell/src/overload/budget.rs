@@ -14,6 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
+use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 use super::write_window::Distance;
@@ -40,9 +41,12 @@ pub(crate) struct LoadLimits {
 pub(crate) struct Budgets {
     /// How far apart the members are.
     pub(super) distance: Distance,
-    pub(super) limits: LoadLimits,
+    /// How long a call may take from its first header.
+    pub(super) request_timeout: Duration,
     /// The budgets of each pool, indexed by [`Pool`].
     pub(super) pools: [Resources<Arc<Budget>>; 2],
+    /// See [`Call::wait_for_oversize_permit`](super::Call::wait_for_oversize_permit).
+    pub(super) oversize_permit: Arc<Semaphore>,
 }
 
 /// The set of budgets that a call counts against.
@@ -78,10 +82,12 @@ pub(crate) struct Overloaded;
 pub(super) struct Budget {
     /// The flag that sets the total. `None` for a budget of [`Pool::Anonymous`].
     flag: Option<&'static str>,
-    total: usize,
+    total: AtomicUsize,
     /// A connection may always hold this much, also beyond the total.
     guaranteed: usize,
     used: AtomicUsize,
+    /// How often a connection that held little did not get more.
+    shortages: AtomicUsize,
     log_limit: Mutex<LogRateLimit>,
 }
 
@@ -109,9 +115,33 @@ impl Budgets {
         };
         Self {
             distance: Distance::default(),
-            limits,
+            request_timeout: limits.request_timeout,
             pools: [users, anonymous],
+            oversize_permit: Arc::new(Semaphore::new(1)),
         }
+    }
+
+    /// Changes the totals for users. Calls keep what they hold.
+    pub(crate) fn resize(&self, limits: LoadLimits) {
+        let users = &self.pools[Pool::Users as usize];
+        users.calls.total.store(limits.calls, Relaxed);
+        users.streams.total.store(limits.streams, Relaxed);
+        users
+            .request_bytes
+            .total
+            .store(limits.request_bytes, Relaxed);
+        users
+            .response_bytes
+            .total
+            .store(limits.response_bytes, Relaxed);
+    }
+
+    /// The present total for the responses of users, in bytes.
+    pub(crate) fn response_bytes(&self) -> usize {
+        self.pools[Pool::Users as usize]
+            .response_bytes
+            .total
+            .load(Relaxed)
     }
 
     pub(crate) fn at_distance(self, distance: Distance) -> Self {
@@ -135,9 +165,10 @@ impl Budget {
     fn new(flag: &'static str, total: usize) -> Arc<Self> {
         Arc::new(Self {
             flag: Some(flag),
-            total,
+            total: AtomicUsize::new(total),
             guaranteed: 0,
             used: AtomicUsize::new(0),
+            shortages: AtomicUsize::new(0),
             log_limit: Mutex::default(),
         })
     }
@@ -145,18 +176,23 @@ impl Budget {
     fn anonymous(total: usize, guaranteed: usize) -> Arc<Self> {
         Arc::new(Self {
             flag: None,
-            total,
+            total: AtomicUsize::new(total),
             guaranteed,
             used: AtomicUsize::new(0),
+            shortages: AtomicUsize::new(0),
             log_limit: Mutex::default(),
         })
     }
 
     /// Whether a connection may hold `held` of the `used` of all.
     fn allows(&self, used: usize, held: usize) -> bool {
-        let holds_little = held <= self.total.div_ceil(512);
-        let reserve = if holds_little { 0 } else { self.total / 4 };
-        used + held.max(reserve) <= self.total || held <= self.guaranteed
+        let total = self.total.load(Relaxed);
+        let reserve = if self.is_little(held) { 0 } else { total / 4 };
+        used + held.max(reserve) <= total || held <= self.guaranteed
+    }
+
+    fn is_little(&self, held: usize) -> bool {
+        held <= self.total.load(Relaxed).div_ceil(512)
     }
 
     fn log_rejection(&self) {
@@ -165,7 +201,7 @@ impl Budget {
         if !self.log_limit.try_lock().is_some_and(may_log) {
             return;
         }
-        let (limit, in_use) = (self.total, self.used.load(Relaxed));
+        let (limit, in_use) = (self.total.load(Relaxed), self.used.load(Relaxed));
         match self.flag {
             Some(flag) => tracing::warn!(
                 flag,
@@ -210,8 +246,29 @@ impl Share {
             .is_ok();
         if is_taken {
             self.held.fetch_add(amount, Relaxed);
+        } else if self.holds_little() {
+            self.budget.shortages.fetch_add(1, Relaxed);
         }
         is_taken
+    }
+
+    /// Logs that its caller has given up waiting.
+    pub(super) fn log_rejection(&self) {
+        self.budget.log_rejection();
+    }
+
+    /// The present total of the budget.
+    pub(super) fn total(&self) -> usize {
+        self.budget.total.load(Relaxed)
+    }
+
+    pub(super) fn holds_little(&self) -> bool {
+        self.budget.is_little(self.held())
+    }
+
+    /// A count that rises while connections are refused although they hold little.
+    pub(super) fn shortages(&self) -> usize {
+        self.budget.shortages.load(Relaxed)
     }
 
     /// Charges memory that is already allocated, even beyond the share.

@@ -34,6 +34,9 @@ const CHUNK_OVERHEAD_BYTES: usize = 512;
 /// Encoded responses that may wait for a connection, in bytes. Others are encoded while they are sent.
 const ENCODED_BYTES_MAX: usize = 1 << 20;
 
+/// A shorter message of a stream is charged only when it has been encoded.
+const UNRESERVED_MESSAGE_BYTES: usize = 128 << 10;
+
 /// A stream that waits for memory looks again after this pause, for so many request timeouts.
 const CAPACITY_PAUSE: Duration = Duration::from_millis(20);
 const CAPACITY_TIMEOUTS: u32 = 8;
@@ -86,6 +89,7 @@ struct Held {
     /// When the write began, if the members are far apart.
     write_began: Option<Instant>,
     read_permit: Option<OwnedSemaphorePermit>,
+    oversize_permit: Option<OwnedSemaphorePermit>,
     denial: Option<AuthError>,
 }
 
@@ -200,7 +204,7 @@ impl Call {
 
     /// The most that one response reserves, in bytes.
     pub(crate) fn response_bytes_max(&self) -> usize {
-        self.connection.limits.response_bytes / 4
+        self.connection.shares(Pool::Users).response_bytes.total() / 4
     }
 
     /// Reserves memory to encode the response at once, unless too many encoded ones wait already.
@@ -259,6 +263,17 @@ impl Call {
         self.held.lock().read_permit = Some(permit);
     }
 
+    /// Waits for the turn of a call whose response takes more memory than it can reserve. Unlike that of a range, such a
+    /// response is made at once, so the server holds only one at a time.
+    pub(crate) async fn wait_for_oversize_permit(&self) {
+        if self.held.lock().oversize_permit.is_none() {
+            let permit = Arc::clone(&self.connection.oversize_permit)
+                .acquire_owned()
+                .await;
+            self.held.lock().oversize_permit = Some(permit.expect("it is never closed"));
+        }
+    }
+
     /// Releases the read permit before the call ends, so that the next expensive read can start.
     pub(crate) fn release_read_permit(&self) {
         self.held.lock().read_permit = None;
@@ -291,9 +306,8 @@ pub(crate) struct Unsent {
     call: Arc<Call>,
     /// Its memory beyond what the call has reserved.
     bytes: usize,
-    /// For a unary call, the period in which it last made progress.
+    /// The period in which it last made progress. `None` for a reservation.
     period: Option<usize>,
-    is_reservation: bool,
 }
 
 impl Unsent {
@@ -303,13 +317,11 @@ impl Unsent {
         let bytes = bytes
             .min(call.response_bytes_max())
             .saturating_sub(held.response_bytes);
-        let (bytes, period) = match call.kind {
-            CallKind::Unary => (
-                bytes.saturating_sub(FREE_BYTES),
-                Some(connection.enter_period()),
-            ),
-            _ => (bytes + CHUNK_OVERHEAD_BYTES, None),
+        let bytes = match call.kind {
+            CallKind::Unary => bytes.saturating_sub(FREE_BYTES),
+            _ => bytes + CHUNK_OVERHEAD_BYTES,
         };
+        let period = Some(connection.enter_period(call.kind));
         if bytes > 0 {
             call.shares().response_bytes.add(bytes);
         }
@@ -319,7 +331,6 @@ impl Unsent {
             call,
             bytes,
             period,
-            is_reservation: false,
         }
     }
 
@@ -329,32 +340,55 @@ impl Unsent {
         call: &Arc<Call>,
         bytes: usize,
     ) -> Result<Self, Overloaded> {
-        let (connection, bytes) = (&call.connection, bytes.min(call.response_bytes_max()));
-        let deadline = Instant::now() + connection.limits.request_timeout * CAPACITY_TIMEOUTS;
-        while !call.shares().response_bytes.try_take(bytes) {
+        let deadline = Instant::now() + call.connection.request_timeout * CAPACITY_TIMEOUTS;
+        loop {
+            if let Some(reservation) = Self::try_reserve(call, bytes) {
+                return Ok(reservation);
+            }
             if Instant::now() >= deadline {
-                call.shares().response_bytes.take(bytes)?;
-                break;
+                call.shares().response_bytes.log_rejection();
+                return Err(Overloaded);
             }
             tokio::time::sleep(CAPACITY_PAUSE).await;
+        }
+    }
+
+    /// Like [`Unsent::wait_for_capacity`], but does not wait.
+    pub(crate) fn try_reserve(call: &Arc<Call>, bytes: usize) -> Option<Self> {
+        let bytes = bytes.min(call.response_bytes_max());
+        if !call.shares().response_bytes.try_take(bytes) {
+            return None;
         }
         let mut held = call.held.lock();
         held.chunks += 1;
         held.is_producing = true;
-        Ok(Self {
+        Some(Self {
             call: Arc::clone(call),
             bytes,
             period: None,
-            is_reservation: true,
         })
+    }
+
+    /// Like [`Unsent::wait_for_capacity`], for a message that is loaded at once. A short one needs no reservation.
+    pub(crate) async fn for_message(
+        call: &Arc<Call>,
+        bytes: usize,
+    ) -> Result<Option<Self>, Overloaded> {
+        match bytes <= UNRESERVED_MESSAGE_BYTES {
+            true => Ok(None),
+            false => Self::wait_for_capacity(call, bytes).await.map(Some),
+        }
     }
 
     /// Records that some of the chunk's bytes were written.
     pub(crate) fn advanced(&mut self) {
-        let connection = &self.call.connection;
+        let (connection, kind) = (&self.call.connection, self.call.kind);
         connection.written.fetch_add(1, Relaxed);
         if let Some(period) = &mut self.period {
-            connection.leave_period(std::mem::replace(period, connection.enter_period()));
+            connection.leave_period(
+                kind,
+                std::mem::replace(period, connection.enter_period(kind)),
+            );
         }
     }
 }
@@ -362,11 +396,11 @@ impl Unsent {
 impl Drop for Unsent {
     fn drop(&mut self) {
         if let Some(period) = self.period {
-            self.call.connection.leave_period(period);
+            self.call.connection.leave_period(self.call.kind, period);
         }
         let mut held = self.call.held.lock();
         held.chunks -= 1;
-        held.is_producing &= !self.is_reservation;
+        held.is_producing &= self.period.is_some();
         self.call.shares().response_bytes.release(self.bytes);
     }
 }
@@ -398,137 +432,4 @@ impl Call {
 }
 
 #[cfg(test)]
-mod tests {
-    use std::pin::pin;
-
-    use futures_util::poll;
-    use tokio::time::timeout;
-
-    use super::*;
-    use crate::overload::{Budgets, LoadLimits};
-
-    pub(super) fn connection() -> Arc<ConnectionLoad> {
-        ConnectionLoad::new(
-            &Budgets::new(LoadLimits {
-                calls: 8,
-                streams: 200,
-                request_bytes: 1 << 20,
-                response_bytes: 1 << 20,
-                request_timeout: Duration::from_millis(5),
-            }),
-            None,
-        )
-    }
-
-    pub(super) fn unary(connection: &Arc<ConnectionLoad>) -> Arc<Call> {
-        Call::new(connection, Pool::Users, CallKind::Unary, 0, None).expect("capacity")
-    }
-
-    #[test]
-    fn a_call_releases_all_that_it_holds_also_if_it_is_rejected() {
-        let connection = connection();
-        assert!(Call::new(&connection, Pool::Users, CallKind::Unary, 600_000, None).is_err());
-        let (first, second) = (unary(&connection), unary(&connection));
-        assert_eq!(first.reserve_request(400_000), Ok(()));
-        assert_eq!(second.reserve_request(400_000), Err(Overloaded));
-        assert_eq!(first.reserve_response(usize::MAX), Ok(()));
-        drop(Unsent::new(Arc::clone(&second), 100_000));
-        drop((first, second));
-        assert_eq!(held(&connection, Pool::Users), [0; 3]);
-    }
-
-    fn held(connection: &ConnectionLoad, pool: Pool) -> [usize; 3] {
-        let shares = connection.shares(pool);
-        [&shares.calls, &shares.request_bytes, &shares.response_bytes].map(Share::held)
-    }
-
-    #[test]
-    fn a_call_moves_to_other_budgets_with_all_that_it_holds_or_not_at_all() {
-        let connection = connection();
-        let both = || [Pool::Users, Pool::Anonymous].map(|pool| held(&connection, pool));
-        let [first, second] = [(); 2].map(|()| unary(&connection));
-        assert_eq!(first.reserve_request(FREE_BYTES + 400_000), Ok(()));
-        assert_eq!(first.move_to(Pool::Anonymous, None), Ok(()));
-        assert_eq!(second.reserve_request(FREE_BYTES + 300_000), Ok(()));
-        assert_eq!(second.move_to(Pool::Anonymous, None), Err(Overloaded));
-        assert_eq!(both(), [[1, 300_000, 0], [1, 400_000, 0]]);
-        drop((first, second));
-        assert_eq!(both(), [[0; 3]; 2]);
-    }
-
-    #[tokio::test]
-    async fn a_chunk_waits_for_its_memory_but_not_forever() {
-        let call =
-            Call::new(&connection(), Pool::Users, CallKind::Watch, 0, None).expect("capacity");
-        let largest = || Unsent::wait_for_capacity(&call, usize::MAX);
-        let held = [largest().await, largest().await].map(|it| it.expect("half of the budget"));
-        assert!(largest().await.is_err());
-        let mut waiting = pin!(largest());
-        assert!(poll!(&mut waiting).is_pending());
-        drop(held);
-        assert!(waiting.await.is_ok());
-        assert_eq!(call.shares().response_bytes.held(), 0);
-    }
-
-    #[tokio::test]
-    async fn a_stream_is_not_held_back_while_it_has_memory_for_its_next_chunk() {
-        let call =
-            Call::new(&connection(), Pool::Users, CallKind::Watch, 0, None).expect("capacity");
-        let reservation = Unsent::wait_for_capacity(&call, usize::MAX).await;
-        let _unread = [(); 3].map(|()| Unsent::new(Arc::clone(&call), usize::MAX));
-        assert!(call.may_produce());
-        drop(reservation);
-        assert!(!call.may_produce());
-    }
-
-    #[test]
-    fn a_write_whose_cost_has_grown_much_queues_again() {
-        let connection = connection();
-        let (first, second) = (unary(&connection), unary(&connection));
-        assert!(first.try_write_permit(1) && second.try_write_permit(1));
-        assert!(!first.try_write_permit(usize::MAX));
-        drop(second);
-        assert!(first.try_write_permit(usize::MAX));
-        assert!(!unary(&connection).try_write_permit(1));
-    }
-
-    #[test]
-    fn watches_take_nothing_from_puts_and_do_not_stop_keep_alives() {
-        let connection = connection();
-        let [watch, keep_alive] = [CallKind::Watch, CallKind::KeepAlive]
-            .map(|kind| Call::new(&connection, Pool::Users, kind, 0, None).expect("capacity"));
-        assert_eq!(watch.reserve_request(1 << 20), Ok(()));
-        assert_eq!(
-            (
-                watch.shares().streams.held(),
-                watch.shares().request_bytes.held()
-            ),
-            (66, 0)
-        );
-        let _unread = [(); 3].map(|()| Unsent::new(Arc::clone(&watch), 200_000));
-        assert!(!watch.may_produce() && keep_alive.may_produce());
-        let _unread = Unsent::new(Arc::clone(&keep_alive), 1);
-        assert!(!keep_alive.may_produce());
-    }
-
-    #[tokio::test]
-    async fn a_connection_stalls_only_while_a_unary_response_makes_no_progress() {
-        let connection = connection();
-        let mut stalled = pin!(connection.stalled());
-        let stream =
-            Call::new(&connection, Pool::Users, CallKind::Watch, 0, None).expect("capacity");
-        let _paused = Unsent::new(stream, 1);
-        assert!(
-            timeout(Duration::from_millis(100), &mut stalled)
-                .await
-                .is_err()
-        );
-        let mut response = Unsent::new(unary(&connection), 1);
-        for _ in 0..10 {
-            response.advanced();
-            tokio::time::sleep(Duration::from_millis(7)).await;
-            assert!(poll!(&mut stalled).is_pending());
-        }
-        assert!(timeout(Duration::from_secs(20), stalled).await.is_ok());
-    }
-}
+mod tests;

@@ -10,7 +10,8 @@ use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 
-use super::budget::{Budgets, LoadLimits, Overloaded, Pool, Resources, Share};
+use super::budget::{Budgets, Overloaded, Pool, Resources, Share};
+use super::call::CallKind;
 use super::call_rate::CallRate;
 use super::login_queue::LoginSource;
 use super::time_slice::TimeSlice;
@@ -42,18 +43,19 @@ pub(crate) struct ConnectionLoad {
     pub(crate) is_operator: AtomicBool,
     pub(crate) time_slice: TimeSlice,
     pub(crate) login_source: LoginSource,
-    pub(super) limits: LoadLimits,
+    pub(super) request_timeout: Duration,
     /// In the order of [`Pool`].
     shares: [Resources<Share>; 2],
     pub(super) write_permits: Arc<Semaphore>,
+    pub(super) oversize_permit: Arc<Semaphore>,
     pub(super) write_window: WriteWindow,
     write_queue: Mutex<WriteQueue>,
     /// The read permits of each class. A read holds one while it runs and until its response is sent.
     pub(super) read_permits: [Arc<Semaphore>; READ_CLASSES.len()],
     /// The present one of the periods that [`ConnectionLoad::stalled`] goes through.
     period: AtomicUsize,
-    /// The number of unsent responses to unary calls, by the period of their last progress.
-    unsent: [AtomicUsize; STALL_PERIODS],
+    /// The number of unsent chunks of unary calls, and of streams, by the period of their last progress.
+    unsent: [[AtomicUsize; STALL_PERIODS]; 2],
     /// The number of response pieces written since [`ConnectionLoad::take_written`].
     pub(super) written: AtomicU32,
 }
@@ -67,9 +69,10 @@ impl ConnectionLoad {
             is_operator: AtomicBool::new(false),
             time_slice: TimeSlice::default(),
             login_source: LoginSource::new(address),
-            limits: budgets.limits,
+            request_timeout: budgets.request_timeout,
             shares: budgets.pools.each_ref().map(Resources::shares),
             write_permits: Arc::new(Semaphore::new(PERMITS as usize)),
+            oversize_permit: Arc::clone(&budgets.oversize_permit),
             write_window: WriteWindow::new(budgets.distance.clone()),
             write_queue: Mutex::default(),
             read_permits: READ_CLASSES.map(|_| Arc::new(Semaphore::new(parallel_reads()))),
@@ -128,7 +131,7 @@ impl ConnectionLoad {
 
     /// Returns when no unary call is in flight, or after the request timeout.
     pub(crate) async fn calls_ended(&self) {
-        let deadline = Instant::now() + self.limits.request_timeout;
+        let deadline = Instant::now() + self.request_timeout;
         while self.shares.iter().any(|it| it.calls.held() > 0) && Instant::now() < deadline {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
@@ -140,25 +143,38 @@ impl ConnectionLoad {
     }
 
     /// Returns when the client has stopped reading the response to a unary call. Such a response would hold its budget,
-    /// and keep compacted records in memory, for as long as the connection lives. Streams may pause without a limit.
+    /// and keep compacted records in memory, for as long as the connection lives.
+    ///
+    /// Streams may pause without a limit, unless they hold memory that other connections are refused.
     pub(crate) async fn stalled(&self) {
+        let [unary, streams] = &self.unsent;
         loop {
-            tokio::time::sleep(self.limits.request_timeout).await;
-            let oldest = (self.period.load(Relaxed) + 1) % STALL_PERIODS;
-            if self.unsent[oldest].load(Relaxed) > 0 {
+            let before = self
+                .shares
+                .each_ref()
+                .map(|it| it.response_bytes.shortages());
+            tokio::time::sleep(self.request_timeout).await;
+            let period = self.period.load(Relaxed);
+            let oldest = (period + 1) % STALL_PERIODS;
+            let is_paused =
+                (0..STALL_PERIODS).any(|it| it != period && streams[it].load(Relaxed) > 0);
+            let mut shares = self.shares.iter().map(|it| &it.response_bytes).zip(before);
+            let starves_others =
+                shares.any(|(it, before)| !it.holds_little() && it.shortages() != before);
+            if unary[oldest].load(Relaxed) > 0 || is_paused && starves_others {
                 return;
             }
             self.period.store(oldest, Relaxed);
         }
     }
 
-    pub(super) fn enter_period(&self) -> usize {
+    pub(super) fn enter_period(&self, kind: CallKind) -> usize {
         let period = self.period.load(Relaxed);
-        self.unsent[period].fetch_add(1, Relaxed);
+        self.unsent[usize::from(kind != CallKind::Unary)][period].fetch_add(1, Relaxed);
         period
     }
 
-    pub(super) fn leave_period(&self, period: usize) {
-        self.unsent[period].fetch_sub(1, Relaxed);
+    pub(super) fn leave_period(&self, kind: CallKind, period: usize) {
+        self.unsent[usize::from(kind != CallKind::Unary)][period].fetch_sub(1, Relaxed);
     }
 }

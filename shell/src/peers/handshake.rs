@@ -4,7 +4,6 @@
 use std::fmt;
 
 use http::{HeaderMap, HeaderName, HeaderValue};
-use metastore_core::member::DirectoryError;
 use metastore_core::peers::sender::Impostor;
 use metastore_core::raft::PEER_PROTOCOL;
 use metastore_core::storage::directories::Directories;
@@ -20,7 +19,7 @@ pub(super) struct Handshake {
     pub(super) peer_urls: Vec<String>,
     /// The id of the sender's process, or 0 for release 0.2.0.
     pub(super) process: u64,
-    /// The id of the sender's data directory, or 0 for releases before cluster version 3, which do not send it.
+    /// The id of the sender's data directory.
     pub(super) directory: u64,
     /// The data directory ids that the sender has recorded for the other members.
     pub(super) known: Directories,
@@ -35,6 +34,8 @@ pub(super) enum HandshakeError {
     NotAMember,
     /// The sender speaks another version of the protocol.
     Version { ours: u32, theirs: u32 },
+    /// The sender's release is older than 0.2.0.
+    OldRelease,
     /// The sender belongs to another cluster.
     Cluster { ours: u64, theirs: u64 },
     /// The sender wants to reach a different member.
@@ -45,7 +46,7 @@ pub(super) enum HandshakeError {
     Directory {
         member: u64,
         directory: u64,
-        error: DirectoryError,
+        known: u64,
     },
     /// The sender is not the process at the address of the member that it claims to be.
     Impostor { member: u64, error: Impostor },
@@ -62,9 +63,6 @@ const DIRECTORY: HeaderName = HeaderName::from_static("metastore-directory");
 /// Pairs of a member id and a directory id, such as `2=20,3=30`.
 const KNOWN: HeaderName = HeaderName::from_static("metastore-known-directories");
 const ACK_DELAY: HeaderName = HeaderName::from_static("metastore-ack-delay-ms");
-
-/// What the releases before cluster version 6 expect.
-const DEFAULT_ACK_DELAY_MS: u64 = 10;
 
 /// The most pairs that are written and read. No real cluster has so many members.
 const KNOWN_MAX: usize = 64;
@@ -101,15 +99,15 @@ impl Handshake {
         });
         Ok(Self {
             cluster_id: number(headers, &CLUSTER)?,
-            ack_delay_ms: number(headers, &ACK_DELAY).unwrap_or(DEFAULT_ACK_DELAY_MS),
+            // Release 0.2.0 is the first to send it.
+            ack_delay_ms: number(headers, &ACK_DELAY).map_err(|_| HandshakeError::OldRelease)?,
             from: number(headers, &FROM)?,
             to: number(headers, &TO)?,
             peer_urls: list(headers, &PEER_URLS).map(str::to_owned).collect(),
             process: read_process(headers),
-            directory: match headers.contains_key(DIRECTORY) {
-                true => number(headers, &DIRECTORY)?,
-                false => 0,
-            },
+            directory: Some(number(headers, &DIRECTORY)?)
+                .filter(|id| *id != 0)
+                .ok_or(HandshakeError::NotAMember)?,
             known: known
                 .collect::<Option<_>>()
                 .ok_or(HandshakeError::NotAMember)?,
@@ -198,7 +196,7 @@ impl fmt::Display for HandshakeError {
             Self::Directory {
                 member,
                 directory,
-                error: DirectoryError::Replaced { known },
+                known,
             } => write!(
                 f,
                 "data directory mismatch: member {member:x} had the data directory {known:x} and now has \
@@ -206,14 +204,8 @@ impl fmt::Display for HandshakeError {
                  data directory, or remove it and add it again with an empty data directory: `member remove \
                  {member:x}`, then `member add`"
             ),
-            Self::Directory {
-                member,
-                error: DirectoryError::Unnamed,
-                ..
-            } => write!(
-                f,
-                "member {member:x} does not name its data directory, so its release is older than the cluster version; \
-                 upgrade this member"
+            Self::OldRelease => f.write_str(
+                "the sender runs a release before 0.2.0, and the receiver cannot work with it; upgrade all members to 0.2.0 first",
             ),
             Self::Impostor {
                 member,
@@ -261,17 +253,15 @@ mod tests {
     }
 
     #[test]
-    fn an_older_release_names_no_directories_and_a_malformed_list_is_rejected() {
+    fn a_malformed_list_and_a_release_before_0_2_0_are_rejected() {
         let mut headers = HeaderMap::new();
         handshake().write(&mut headers);
         for malformed in ["3", "3=", "3=0", "x=30"] {
             headers.insert(KNOWN, HeaderValue::from_static(malformed));
             assert_eq!(Handshake::read(&headers), Err(HandshakeError::NotAMember));
         }
-        headers.remove(KNOWN);
-        headers.remove(DIRECTORY);
-        let read = Handshake::read(&headers).expect("a handshake");
-        assert_eq!((read.directory, read.known.len()), (0, 0));
+        headers.remove(ACK_DELAY);
+        assert_eq!(Handshake::read(&headers), Err(HandshakeError::OldRelease));
     }
 
     #[test]

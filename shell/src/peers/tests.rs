@@ -447,7 +447,6 @@ fn a_sender_with_another_data_directory_is_rejected_and_told_why() {
     let mut two = TestMember::start(CLUSTER, 2, second, &[]);
     two.outbound.set_directories(Arc::new(DirectoryCheck {
         known: [(1, 10)].into(),
-        is_required: true,
     }));
     // The thread has taken the directories when it returns a later message.
     two.send(9, urgent(1));
@@ -458,12 +457,11 @@ fn a_sender_with_another_data_directory_is_rejected_and_told_why() {
     };
     local_task::on_one_thread(async {
         assert_eq!(error(10).await, "");
-        let (replaced, unnamed) = (error(11).await, error(0).await);
+        let replaced = error(11).await;
         assert!(
             replaced.contains("had the data directory a and now has b"),
             "{replaced}"
         );
-        assert!(unnamed.contains("upgrade this member"), "{unnamed}");
     });
 }
 

@@ -5,13 +5,16 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
+use bytes::BytesMut;
 use futures_util::StreamExt;
 use futures_util::stream::BoxStream;
 use hyper::body::{Body, Bytes, Frame};
+use prost_reflect::MessageDescriptor;
 use tokio::time::{Sleep, sleep_until};
 use tonic::Status;
 
-use super::status;
+use super::methods::Method;
+use super::{decoded_size, status};
 use crate::overload::{Call, Overloaded};
 use crate::transport::incoming::Incoming;
 
@@ -50,19 +53,30 @@ pub(crate) struct RequestBody {
     /// The end of a single request waits here for the end of the body. tonic would decode the message, and keep
     /// it uncounted while it decodes whatever follows.
     last_piece: Option<Bytes>,
+    /// The type of that request and its bytes so far, if it has lists. tonic gets none of it before they are counted.
+    lists: Option<(MessageDescriptor, BytesMut)>,
     is_ended: bool,
     /// Set once the body has to be waited for. Most bodies arrive with their headers.
     timer: Option<Pin<Box<Sleep>>>,
 }
 
 impl RequestBody {
-    pub(crate) fn new(body: Messages, call: Arc<Call>, message_max: usize) -> Self {
+    pub(crate) fn new(
+        body: Messages,
+        call: Arc<Call>,
+        method: &'static Method,
+        message_max: usize,
+    ) -> Self {
+        let input = Some(method.details().descriptor.input());
+        let lists =
+            input.filter(|it| !call.kind.has_request_stream() && decoded_size::has_lists(it));
         Self {
             body,
             call,
             parser: MessageParser::default(),
             message_max,
             last_piece: None,
+            lists: lists.map(|it| (it, BytesMut::new())),
             is_ended: false,
             timer: None,
         }
@@ -92,11 +106,41 @@ impl RequestBody {
             }
             if !self.call.kind.has_request_stream() {
                 data.truncate(parsed);
-                self.last_piece = Some(data);
+                self.last_piece = Some(self.count_lists(data)?);
                 return Ok(None);
             }
         }
-        Ok(Some(data))
+        Ok(match &mut self.lists {
+            Some((_, begun)) if self.parser.length <= self.message_max => {
+                begun.extend_from_slice(&data);
+                None
+            }
+            // tonic rejects the message as soon as it sees the prefix.
+            Some((_, begun)) => Some([&begun.split(), &data[..]].concat().into()),
+            None => Some(data),
+        })
+    }
+
+    /// Reserves the memory that the single request takes once it is decoded. Returns all of it that tonic has yet to get.
+    fn count_lists(&mut self, mut last: Bytes) -> Result<Bytes, Status> {
+        let Some((descriptor, mut begun)) = self.lists.take() else {
+            return Ok(last);
+        };
+        if !begun.is_empty() {
+            begun.extend_from_slice(&last);
+            last = begun.freeze();
+        }
+        let message = last.get(PREFIX_BYTES..).unwrap_or_default();
+        let bytes = decoded_size::of(
+            message,
+            self.parser.is_compressed,
+            &descriptor,
+            self.message_max,
+        );
+        self.call
+            .reserve_request(bytes)
+            .map_err(|Overloaded| status::over_budget(&self.call))?;
+        Ok(last)
     }
 
     fn poll_data(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Bytes>, Status>> {
@@ -111,7 +155,12 @@ impl RequestBody {
                 return Poll::Ready(Ok(Some(data)));
             }
         }
-        Poll::Ready(Ok(self.last_piece.take()))
+        // tonic has the error for a message that is cut short.
+        let begun = self.lists.take().map(|it| it.1.freeze());
+        Poll::Ready(Ok(self
+            .last_piece
+            .take()
+            .or(begun.filter(|it| !it.is_empty()))))
     }
 }
 

@@ -16,7 +16,7 @@ use tonic::Status;
 use tonic::body::Body;
 
 use super::large_message::StreamedReply;
-use super::large_message::{LargeMessage, Pieces};
+use super::large_message::{LargeMessage, Pieces, RESERVED_BYTES_MAX};
 use super::request_body::PREFIX_BYTES;
 use super::status_encoding::encode_status;
 use crate::metrics::Rpc;
@@ -37,7 +37,11 @@ pub(crate) struct ResponseBody {
     lazy: Option<LazyMessage>,
     streamed: Option<StreamedReply>,
     large: Option<LargeMessage>,
-    /// The rest of the large message that is being sent. It counts in full, because it keeps its records alive.
+    /// A large message of this length that waits for memory.
+    waiting: Option<(usize, Pieces)>,
+    /// That length, until the first piece counts it as sent.
+    uncounted_bytes: Option<usize>,
+    /// The rest of the large message that is being sent, and the memory for its next piece.
     pieces: Option<(Pieces, Unsent)>,
     /// Whether the body produces messages that nothing is reserved for.
     is_stream: bool,
@@ -77,6 +81,8 @@ impl ResponseBody {
             lazy,
             streamed,
             large,
+            waiting: None,
+            uncounted_bytes: None,
             pieces: None,
             is_stream,
             has_waited: false,
@@ -108,7 +114,7 @@ impl ResponseBody {
         let slice = &call.connection.time_slice;
         ready!(slice.poll_turn(cx, &mut self.has_waited));
         let start = Instant::now();
-        let polled = self.poll_messages(&call, cx);
+        let polled = self.poll_messages(cx);
         slice.spend(start.elapsed());
         polled
     }
@@ -150,33 +156,33 @@ impl ResponseBody {
 
     fn poll_messages(
         &mut self,
-        call: &Arc<Call>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         loop {
             if let Some(frame) = ready!(self.poll_piece(cx)) {
+                let bytes = self.uncounted_bytes.take().filter(|_| frame.is_data());
+                self.rpc()
+                    .zip(bytes)
+                    .inspect(|(rpc, bytes)| rpc.sent(*bytes));
                 return Poll::Ready(Some(Ok(frame)));
             }
             if self.pieces.take().is_some() {
                 ready!(self.poll_capacity(cx));
             }
             let polled = Pin::new(&mut self.body).poll_frame(cx);
-            let Some((bytes, pieces)) = self
-                .large
-                .as_ref()
-                .filter(|_| polled.is_pending())
-                .and_then(|it| it.slot().take())
-            else {
+            let large = self.large.as_ref().filter(|_| polled.is_pending());
+            self.waiting = large.and_then(|it| it.slot().take());
+            let Some((bytes, _)) = self.waiting else {
                 return polled;
             };
-            self.rpc().inspect(|it| it.sent(bytes));
-            self.pieces = Some((pieces, Unsent::new(Arc::clone(call), bytes)));
+            self.uncounted_bytes = Some(bytes);
+            ready!(self.poll_capacity(cx));
         }
     }
 
     /// Holds a stream back while the unsent responses of its connection exceed their share.
     fn poll_capacity(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        while self.is_stream && self.call.as_ref().is_some_and(|call| !call.may_produce()) {
+        while !self.try_capacity() {
             let mut next = PAUSE_MIN;
             if let Some((pause, timer)) = &mut self.pause {
                 ready!(timer.as_mut().poll(cx));
@@ -186,6 +192,20 @@ impl ResponseBody {
         }
         self.pause = None;
         Poll::Ready(())
+    }
+
+    /// Whether the body may go on. A message that waits begins if its memory can be reserved.
+    fn try_capacity(&mut self) -> bool {
+        let Some(call) = self.call.as_ref().filter(|_| self.is_stream) else {
+            return true;
+        };
+        let Some((bytes, _)) = self.waiting else {
+            return call.may_produce();
+        };
+        if let Some(memory) = Unsent::try_reserve(call, bytes.min(RESERVED_BYTES_MAX)) {
+            self.pieces = self.waiting.take().map(|(_, pieces)| (pieces, memory));
+        }
+        self.waiting.is_none()
     }
 
     fn chunk(&mut self, data: Bytes) -> Chunk {

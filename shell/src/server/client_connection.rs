@@ -7,6 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
+use http_body_util::BodyExt;
+use hyper::body::Body;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
@@ -86,6 +88,7 @@ pub(super) async fn serve(
             never = load.time_slice.renew() => match never {},
             () = load.stalled() => tracing::warn!("closing a connection whose client does not read its responses"),
             () = preface_timed_out(&socket) => tracing::debug!("closing a connection whose client sent nothing"),
+            () = socket.head_timed_out() => log_rejection(Side::Client, address, "the client has not finished its headers in time"),
         }
     };
     socket
@@ -186,10 +189,11 @@ async fn serve_http1(
     closing: impl Future<Output = ()>,
 ) -> hyper::Result<()> {
     let service = service_fn(|request| {
-        router
-            .respond(router.route(&request), request.map(Incoming::Http1))
-            .map(Ok::<_, Infallible>)
+        let exchange = Exchange::begin(&socket);
+        let response = router.respond(router.route(&request), request.map(Incoming::Http1));
+        response.map(|it| Ok::<_, Infallible>(it.map(|body| exchange.lasts_for(body))))
     });
+    socket.expect_head(true);
     // Clients keep connections between their requests for as long as they like. But there are few permits for the
     // health check, so there a silent client has to leave.
     let is_for_health = router.protocols == Protocols::HealthOnly;
@@ -199,7 +203,7 @@ async fn serve_http1(
         .title_case_headers(true)
         .max_headers(HEADER_FIELDS_MAX)
         .header_read_timeout(is_for_health.then_some(HEALTH_REQUEST_TIMEOUT))
-        .serve_connection(TokioIo::new(socket), service)
+        .serve_connection(TokioIo::new(socket.clone()), service)
         .with_upgrades();
     let mut connection = std::pin::pin!(connection);
     tokio::select! {
@@ -210,9 +214,33 @@ async fn serve_http1(
         }
     }
     if let Some(websocket) = router.client.take_upgraded() {
+        socket.expect_head(false);
         websocket.await;
     }
     Ok(())
+}
+
+/// A request of HTTP/1, until its response has been written. What the socket reads meanwhile is its body.
+struct Exchange(BufferedSocket);
+
+impl Exchange {
+    fn begin(socket: &BufferedSocket) -> Self {
+        socket.expect_head(false);
+        Self(socket.clone())
+    }
+
+    fn lasts_for<B: Body>(self, body: B) -> impl Body<Data = B::Data, Error = B::Error> {
+        body.map_err(move |error| {
+            let _exchange = &self;
+            error
+        })
+    }
+}
+
+impl Drop for Exchange {
+    fn drop(&mut self) {
+        self.0.expect_head(true);
+    }
 }
 
 /// Returns if the client does not send its preface in time.

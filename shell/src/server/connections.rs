@@ -171,7 +171,7 @@ impl ConnectionThread {
             let ThreadQueues { responses, views } = self.queues;
             let (dispatcher, options) = (&self.dispatcher, &self.options);
             tasks::spawn_for_calls(self.index, dispatcher, responses, options.stall_timeout);
-            tasks::spawn_for_watches(self.index, dispatcher, views, options.watch);
+            tasks::spawn_for_watches(self.index, dispatcher, views, options);
             if let Some(accepting) = accepting {
                 tasks::spawn_once(dispatcher);
                 accepting.start(&self.stopping);

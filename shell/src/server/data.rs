@@ -63,6 +63,7 @@ pub(super) fn open(
     limits: ConnectionLimits,
     dialer: &Dialer,
 ) -> Result<(Bootstrap, OpenedData<RealFiles>), StartError> {
+    recovery::check_release(data)?;
     let (fresh, has_data) = (identity.is_none(), data.identity().is_some());
     let discover = || discovery::resolve(config).map_err(bootstrap_error);
     let discovered = fresh.then(discover).transpose()?;
@@ -77,7 +78,7 @@ pub(super) fn open(
         ..StoreOptions::default()
     };
     let options = (options::wal_options(config, memory), store);
-    let is_replaceable = config.is_managed() && config.initial_cluster.len() > 1;
+    let is_replaceable = config.is_managed_with_others();
     let mut opened = match recovery::open(data, &identity, options, Loading::Parallel) {
         Err(error) if data.yielded()?.is_some_and(|it| it.may_have_writes) => {
             return Err(StartError::Data(format!(

@@ -1,4 +1,4 @@
-//! The thread that scrubs the value files, and lowers this member's quota when its disk has no room for it. It also
+//! The thread that scrubs the value files, and tells the member how much disk space and memory it has. It also
 //! returns free memory to the system.
 
 use std::io;
@@ -8,19 +8,22 @@ use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::time::{Duration, Instant};
 
 use metastore_core::member::Input;
-use metastore_core::state::cluster::MARKER_SINCE;
 use metastore_core::state::disk_quota::{DiskQuota, DiskSpace};
 use metastore_core::state::published::Published;
 use metastore_disk::data_dir::etcd::write_marker;
 use metastore_disk::store::Scrub;
 
+use super::options;
 use crate::config::Config;
 use crate::member::handle::MemberHandle;
 use crate::memory::MemoryBudget;
+use crate::overload::Budgets;
 use crate::{background, metrics};
 
 /// How often the free space is checked between two passes of the scrub.
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
+/// How often the memory limit is read.
+const LIMIT_INTERVAL: Duration = Duration::from_secs(2);
 /// The scrub reads at most 10 MiB, and visits at most 10,240 records, in a second.
 const SCRUB_INTERVAL: Duration = Duration::from_millis(100);
 const SCRUB_BYTES: usize = 1 << 20;
@@ -37,9 +40,9 @@ const QUIET_ENTRIES: u64 = 100;
 pub(super) fn spawn(
     member: MemberHandle,
     dir: PathBuf,
-    config: &Config,
-    memory: MemoryBudget,
+    mut limit: MemoryLimit,
 ) -> io::Result<Sender<()>> {
+    let (config, memory) = (&limit.config, limit.memory);
     let mut quota = DiskQuota::new(config.quota_backend_bytes, memory.disk_reserve_bytes());
     let mut unmarked = Some(config.data_dir.clone());
     let (running, stopped) = channel();
@@ -52,15 +55,20 @@ pub(super) fn spawn(
             let published = Arc::clone(&member.published());
             mark(&mut unmarked, &published);
             follow_free_space(&member, &published, &dir, &mut quota);
+            limit.follow(&member);
             if std::mem::replace(&mut log_room, quota.log_room(published.usage.bytes)) != log_room {
                 member.report(Input::LogRoom(log_room));
             }
             let entries = published
                 .applied
                 .saturating_sub(std::mem::replace(&mut applied, published.applied));
-            let is_filling = entries > 0 && quota.is_lowered();
+            let is_filling = entries > 0 && quota.lowered().is_some();
             manage_memory(entries, &mut quiet_since);
             has_warned = has_warned || warn_of_index_limit(&published);
+            // The last pass may have read some values of a broken file before it broke.
+            if published.view.files().has_broken_value_file() {
+                pass_at = pass_at.min(Instant::now() + PAUSE_MIN);
+            }
             let is_scrubbing = pass_at <= Instant::now();
             if is_scrubbing
                 && scrub
@@ -68,12 +76,7 @@ pub(super) fn spawn(
                     .is_none()
             {
                 for error in published.view.files().verify() {
-                    tracing::error!(
-                        error,
-                        "found a broken file, and will replace it; check the disk"
-                    );
-                    metrics::VALUES_DAMAGED.inc();
-                    member.report(Input::BrokenFile);
+                    report_broken_file(&member, &error);
                 }
                 metrics::SCRUBS.inc();
                 pass_at = Instant::now() + PAUSE_MIN.max(pass_at.elapsed() * PAUSE_FACTOR);
@@ -95,6 +98,51 @@ pub(super) fn spawn(
         }
     })?;
     Ok(running)
+}
+
+/// Follows a limit that changes under the running process, as it does when Kubernetes resizes a pod.
+pub(super) struct MemoryLimit {
+    config: Config,
+    memory: MemoryBudget,
+    /// Those of the client listeners.
+    budgets: Budgets,
+    read_at: Instant,
+}
+
+impl MemoryLimit {
+    pub(super) fn new(config: &Config, memory: MemoryBudget, budgets: Budgets) -> Self {
+        Self {
+            config: config.clone(),
+            memory,
+            budgets,
+            read_at: Instant::now(),
+        }
+    }
+
+    fn follow(&mut self, member: &MemberHandle) {
+        if self.read_at.elapsed() < LIMIT_INTERVAL {
+            return;
+        }
+        self.read_at = Instant::now();
+        if self.memory.is_outdated() {
+            let config = &self.config;
+            self.memory =
+                MemoryBudget::find(config.value_memory_bytes).on_disk(smallest_disk(config));
+            member.report(Input::Memory(self.memory.shares()));
+            self.budgets
+                .resize(options::load_limits(config, self.memory));
+        }
+    }
+}
+
+/// The size in bytes of the data disk, or of the WAL's if that is smaller.
+pub(super) fn smallest_disk(config: &Config) -> u64 {
+    // The directory of the WAL may not exist yet.
+    let wal = config.wal_dir.iter().flat_map(|it| it.ancestors());
+    let disks = space(&config.data_dir)
+        .into_iter()
+        .chain(wal.filter_map(space).take(1));
+    disks.map(|it| it.total_bytes).min().unwrap_or(u64::MAX)
 }
 
 /// Allows huge pages during a burst, and returns free memory after it.
@@ -121,9 +169,19 @@ pub(super) fn prepare_memory(dir: &Path) {
     }
 }
 
-/// Writes the marker into the data directory, once no older release can return to it.
+/// Makes the next checkpoint replace a file that has failed its verification.
+pub(super) fn report_broken_file(member: &MemberHandle, error: &str) {
+    tracing::error!(
+        error,
+        "found a broken file, and will replace it; check the disk"
+    );
+    metrics::VALUES_DAMAGED.inc();
+    member.report(Input::BrokenFile);
+}
+
+/// Writes the marker into the data directory, once its member has been a part of the cluster.
 fn mark(unmarked: &mut Option<PathBuf>, published: &Published) {
-    if let Some(root) = unmarked.take_if(|_| published.cluster.version >= MARKER_SINCE)
+    if let Some(root) = unmarked.take_if(|_| published.cluster.version > 0)
         && let Err(error) = write_marker(&root)
     {
         tracing::warn!(%error, "cannot write member/snap/db, so installers may take this member for an empty one");
@@ -148,18 +206,18 @@ fn follow_free_space(
     quota: &mut DiskQuota,
 ) {
     let Some(space) = space(dir) else { return };
-    let (free_bytes, was_lowered) = (space.free_bytes, quota.is_lowered());
-    let Some(bytes) = quota.update(
+    let (free_bytes, was_lowered) = (space.free_bytes, quota.lowered().is_some());
+    let Some(room) = quota.update(
         space,
         published.usage.bytes,
         published.view.files().index_bytes(),
     ) else {
         return;
     };
-    member.report(Input::BackendQuota(bytes));
-    match (was_lowered, quota.is_lowered()) {
+    member.report(Input::DiskRoom(room));
+    match (was_lowered, quota.lowered().is_some()) {
         (false, true) => tracing::warn!(
-            dir = %dir.display(), free_bytes, quota = bytes,
+            dir = %dir.display(), free_bytes, quota = room.quota_bytes,
             "the free disk space lowers the quota of the store; free some space, or use a larger disk"
         ),
         (true, false) => tracing::info!(

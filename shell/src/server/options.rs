@@ -9,6 +9,7 @@ use metastore_core::api::validate::TxnLimits;
 use metastore_core::config::{MemberConfig, MemberLimits, SurveyConfig};
 use metastore_core::member::admission::{AdmissionLimits, lease_ttl_seconds_min};
 use metastore_core::state::cluster::VERSION;
+use metastore_core::watch::HubConfig;
 use metastore_disk::data_dir::MemberIdentity;
 use metastore_disk::wal_file::WalOptions;
 
@@ -17,10 +18,10 @@ use super::connections::ConnectionOptions;
 use crate::admission::RequestLimits;
 use crate::cluster::bootstrap::Bootstrap;
 use crate::config::{AutoCompaction, Config, Url};
-use crate::dispatch::MESSAGE_OVERHEAD_BYTES;
+use crate::dispatch::message_max;
 use crate::http::HttpAccess;
 use crate::memory::MemoryBudget;
-use crate::overload::{Budgets, Distance, LoadLimits};
+use crate::overload::{Budgets, LoadLimits};
 use crate::peers::{LocalMember, join, process_id};
 use crate::tls::Tls;
 
@@ -61,6 +62,7 @@ pub(super) fn member_settings(config: &Config, bootstrap: &Bootstrap) -> MemberC
             cluster_id: bootstrap.identity.cluster_id,
             peer_urls: bootstrap.peer_urls.clone(),
             yielded: bootstrap.yielded.clone(),
+            has_wal_dir: config.wal_dir.is_some(),
             has_force_flag: bootstrap.has_force_flag,
         },
         heartbeat: config.heartbeat_interval,
@@ -97,6 +99,7 @@ fn member_attributes(config: &Config, identity: &MemberIdentity) -> MemberAttrib
         name: config.name.clone(),
         client_urls: client_urls.map(Url::to_string).collect(),
         memory_quota_bytes: 0,
+        disk_quota_bytes: 0,
         member_list: config.member_list(),
         directory_id: identity.directory_id(),
         backend_quota_bytes: config.quota_backend_bytes.unwrap_or_default(),
@@ -125,6 +128,10 @@ pub(super) fn wal_options(config: &Config, memory: MemoryBudget) -> WalOptions {
     WalOptions {
         segment_bytes: memory.log_bytes,
         sync: !config.unsafe_no_fsync,
+        // A start holds the entries as bytes, decoded, and in the state.
+        replay_bytes_max: memory
+            .state_bytes
+            .map_or(u64::MAX, |it| (it / 2).max(memory.log_bytes * 3 / 2)),
         ..WalOptions::default()
     }
 }
@@ -156,13 +163,13 @@ pub(super) fn connection_options(
     config: &Config,
     memory: MemoryBudget,
     tls: Option<Tls>,
-    distance: Distance,
+    budgets: Budgets,
 ) -> ConnectionOptions {
     let limits = load_limits(config, memory);
     ConnectionOptions {
         tls,
         take_over_urls: config.take_over_client_urls.clone(),
-        budgets: Budgets::new(limits).at_distance(distance),
+        budgets,
         access: HttpAccess::new(config).into(),
         watch: watch_settings(config),
         health_budgets: Budgets::new(limits),
@@ -179,7 +186,7 @@ pub(super) fn load_limits(config: &Config, memory: MemoryBudget) -> LoadLimits {
     let available = memory.state_bytes.unwrap_or(GIB).clamp(GIB / 16, GIB);
     let or = |set: Option<u64>, default: u64| set.unwrap_or(default * available / GIB);
     let size = |number: u64| usize::try_from(number).unwrap_or(usize::MAX / 4);
-    let message_max = u64::from(config.max_request_bytes) + MESSAGE_OVERHEAD_BYTES;
+    let message_max = message_max(config.max_request_bytes.into());
     let set = config.overload;
     LoadLimits {
         calls: size(or(set.calls, 8192).max(2)),
@@ -191,10 +198,10 @@ pub(super) fn load_limits(config: &Config, memory: MemoryBudget) -> LoadLimits {
     }
 }
 
-fn watch_settings(config: &Config) -> metastore_core::watch::HubConfig {
-    let message_max = u64::from(config.max_request_bytes).saturating_add(MESSAGE_OVERHEAD_BYTES);
+fn watch_settings(config: &Config) -> HubConfig {
+    let message_max = message_max(config.max_request_bytes.into());
     let events_max = message_max - WATCH_ENVELOPE_BYTES_MAX;
-    metastore_core::watch::HubConfig::new(
+    HubConfig::new(
         config.watch_progress_notify_interval,
         usize::try_from(events_max).unwrap_or(usize::MAX),
     )
@@ -288,14 +295,14 @@ mod tests {
             &config,
             MemoryBudget::unlimited(),
             None,
-            Distance::default(),
+            Budgets::new(load_limits(&config, MemoryBudget::unlimited())),
         );
         assert_eq!(connections.streams_max, 9);
         assert_eq!(connections.stall_timeout, time(5_000 + 2 * 250 + 1_000));
         assert_eq!(connections.keepalive_interval, Some(time(8_000)));
         assert_eq!(connections.keepalive_timeout, time(6_000));
 
-        let watch = watch_settings(&config);
+        let watch = connections.watch;
         assert_eq!(watch.progress_interval, time(4_000));
         assert_eq!(watch.fragment_bytes, 1_000_000 + 512 * 1024 - 64);
     }
@@ -309,7 +316,7 @@ mod tests {
             &config,
             MemoryBudget::unlimited(),
             None,
-            Distance::default(),
+            Budgets::new(load_limits(&config, MemoryBudget::unlimited())),
         );
         let AutoCompaction::Periodic(kept) = settings(&config, 1).auto_compaction else {
             panic!("the retention is a time");

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use metastore_core::watch::HubConfig;
+use super::connections::ConnectionOptions;
 
 use crate::admin::{certificates, peer_queries, space};
 use crate::config::Console;
@@ -11,6 +11,7 @@ use crate::dispatch::Dispatcher;
 use crate::member::pending_calls::{self, ResponseQueue};
 use crate::member::view_feed::ViewFeed;
 use crate::services::kv::pages;
+use crate::services::slow_readers::PATIENCE_TIMEOUTS;
 use crate::services::watch_streams;
 
 /// Starts the tasks with which connection thread number `thread` receives the member's responses.
@@ -30,11 +31,18 @@ pub(super) fn spawn_for_watches(
     thread: usize,
     dispatcher: &Dispatcher,
     views: ViewFeed,
-    config: HubConfig,
+    options: &ConnectionOptions,
 ) {
-    watch_streams::start(dispatcher.context.member.clone(), views.clone(), config);
+    watch_streams::start(
+        dispatcher.context.member.clone(),
+        views.clone(),
+        options.watch,
+    );
     tokio::spawn(watch_streams::run(views));
-    tokio::spawn(watch_streams::report(thread));
+    let patience = dispatcher.context.limits.request_timeout * PATIENCE_TIMEOUTS;
+    let (budgets, default) = (options.budgets.clone(), options.watch.hub_bytes_max);
+    let bytes_max = move || default.min(budgets.response_bytes() / 4);
+    tokio::spawn(watch_streams::report(thread, patience, bytes_max));
     dispatcher.admin.add_this_thread();
 }
 

@@ -9,8 +9,7 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use metastore_core::config::MemberConfig;
 use metastore_core::flight_recorder::Base;
-use metastore_core::member::Input;
-use metastore_core::member::{Member, Recovered};
+use metastore_core::member::{Input, Member, Recovered, Stop};
 use metastore_core::mvcc::View;
 use metastore_core::state::published::Published;
 use metastore_core::survey::joiner::Owner;
@@ -22,12 +21,12 @@ use tokio::sync::watch;
 use super::Stopped;
 use super::connections::ThreadQueues;
 use crate::auth::Tokens;
-use crate::background;
 use crate::cluster::bootstrap::after_lost_data;
 use crate::disk::checkpoint_thread;
 use crate::disk::checkpoint_thread::Job;
 use crate::disk::read_threads::ReadThreads;
 use crate::disk::segment_thread::SegmentThread;
+use crate::disk::troubles::Troubles;
 use crate::disk::wal_thread::{WalLimits, WalOp, WalThread};
 use crate::flight_recorder::FlightRecorder;
 use crate::member::compacted_views::CompactedViews;
@@ -42,10 +41,9 @@ use crate::member::queue::{CallQueue, CallReceiver};
 use crate::member::waiter::{EventLoop, Waiter};
 use crate::member::wal_queue::WalQueue;
 use crate::peers::PeerThread;
-use crate::signals;
-use crate::sync::Instant;
 use crate::sync::mpsc::{Sender, SyncSender, channel};
-use crate::sync::thread;
+use crate::sync::{Instant, thread};
+use crate::{background, signals};
 
 #[cfg(test)]
 mod interleavings;
@@ -127,6 +125,7 @@ pub(super) struct MemberThread {
     pub(super) tokens: Arc<Tokens>,
     pub(super) membership_log: MembershipLog,
     pub(super) conflicts: Conflicts,
+    pub(super) troubles: Troubles,
     pub(super) data_dir: PathBuf,
     pub(super) ready: SyncSender<Readiness>,
 }
@@ -145,59 +144,20 @@ impl MemberThread {
         let exit = self.run(waiter).await;
         // The queue of calls is closed by now, so no call begins to wait after this.
         queues.iter().for_each(|it| it.responses.close());
-        match exit {
-            None | Some(DriverExit::Stopped) => {}
+        let reason = match exit {
+            None | Some(DriverExit::Stopped) => return,
             Some(DriverExit::WalFailed(reason)) => {
                 tracing::error!(error = %reason, "{WAL_FAILED}");
-                let _ = stopped.send(Stopped::DiskFailed(reason));
+                Stopped::DiskFailed(reason)
             }
-            Some(DriverExit::TooOld(version)) => {
-                let reason = format!(
-                    "the cluster has version {version}, which this release does not know; \
-                         upgrade this member"
-                );
-                let _ = stopped.send(Stopped::Diverged(reason));
-            }
-            Some(DriverExit::Resumes) => drop(stopped.send(Stopped::Resumes)),
-            Some(DriverExit::Retired(cluster_id)) => {
-                let member_id = id;
-                let _ = stopped.send(Stopped::Rejoins(Owner {
-                    cluster_id,
-                    member_id,
-                }));
-            }
-            Some(DriverExit::Removed) => {
-                tracing::warn!("{REMOVED}");
-                let _ = stopped.send(Stopped::Removed);
-            }
-            Some(DriverExit::Diverged { leader, index }) => {
-                let reason = diverged(leader, index);
-                tracing::error!(index, leader = format!("{leader:x}"), "{reason}");
-                let _ = stopped.send(Stopped::Diverged(reason));
-            }
-            Some(DriverExit::Disputed {
-                leader,
-                index,
-                member,
-            }) => {
-                let reason = disputed(leader, index, member);
-                tracing::error!(index, leader = format!("{leader:x}"), "{reason}");
-                let _ = stopped.send(Stopped::Diverged(reason));
-            }
-            Some(DriverExit::ValueLost { index, revision }) => {
-                let reason = lost_value(index, revision);
-                tracing::error!("{reason}");
-                let _ = stopped.send(Stopped::Diverged(reason));
-            }
-            Some(DriverExit::LostDirectory { known, peer }) => {
-                let reason = lost_directory(id, known, peer);
-                tracing::error!("{reason}");
-                let _ = stopped.send(Stopped::Diverged(reason));
-            }
-        }
+            Some(DriverExit::TooOld(version)) => Stopped::Diverged(format!(
+                "the cluster has version {version}, which this release does not know; upgrade this member"
+            )),
+            Some(DriverExit::Member(reason)) => report_stop(id, reason),
+        };
+        let _ = stopped.send(reason);
     }
 
-    /// Runs the member to its end; `None` if it cannot start. Then `ready` gets the error.
     async fn run(mut self, waiter: impl Waiter) -> Option<DriverExit> {
         let now = self.origin.elapsed();
         if let Some(recorder) = &mut self.recorder {
@@ -234,6 +194,7 @@ impl MemberThread {
             tokens: self.tokens,
             membership_log: self.membership_log,
             conflicts: self.conflicts,
+            troubles: self.troubles,
             data_dir: self.data_dir,
             group_commit: GroupCommit::new(self.origin),
             compaction_hasher: self.compaction_hasher,
@@ -246,6 +207,37 @@ impl MemberThread {
         };
         Some(driver.run(now, waiter).await)
     }
+}
+
+/// Logs why the member with this id has stopped, and returns what that means for the server.
+fn report_stop(member_id: u64, reason: Stop) -> Stopped {
+    let (text, place) = match reason {
+        Stop::Yielded(_) => unreachable!("a member that has yielded keeps running"),
+        Stop::Resumes => return Stopped::Resumes,
+        Stop::Retired { cluster_id } => {
+            return Stopped::Rejoins(Owner {
+                cluster_id,
+                member_id,
+            });
+        }
+        Stop::Removed => {
+            tracing::warn!("{REMOVED}");
+            return Stopped::Removed;
+        }
+        Stop::Diverged { leader, index } => (diverged(leader, index), Some((index, leader))),
+        Stop::Disputed {
+            leader,
+            index,
+            member,
+        } => (disputed(leader, index, member), Some((index, leader))),
+        Stop::ValueLost { index, revision } => (lost_value(index, revision), None),
+        Stop::LostDirectory { known, peer } => (lost_directory(member_id, known, peer), None),
+    };
+    let (index, leader) = place
+        .map(|(index, leader)| (index, format!("{leader:x}")))
+        .unzip();
+    tracing::error!(index, leader, "{text}");
+    Stopped::Diverged(text)
 }
 
 /// Reports a panic of its thread. Without it the server would wait forever for the reason to stop.
@@ -281,6 +273,7 @@ pub(super) fn spawn_wal(
 pub(super) fn spawn_checkpoints(
     store: StoreFiles<impl Files>,
     has_obsolete_files: watch::Sender<bool>,
+    troubles: Troubles,
     calls: CallQueue,
 ) -> io::Result<Sender<Job>> {
     let member = calls.clone();
@@ -293,7 +286,7 @@ pub(super) fn spawn_checkpoints(
         member.report(Input::Damaged(damage.record.clone()));
     });
     let (sender, jobs) = channel();
-    checkpoint_thread::spawn(store, jobs, has_obsolete_files, move |input| {
+    checkpoint_thread::spawn(store, jobs, has_obsolete_files, troubles, move |input| {
         calls.report(input)
     })?;
     Ok(sender)

@@ -28,14 +28,15 @@ use tonic::{Code, Request, Response, Status};
 use self::pages::Page;
 use self::range_chunks::RangeChunks;
 use crate::access_log::Entry;
-use crate::admission::values;
 use crate::admission::{AdmittedRequest, blocking_read, txn_of};
 use crate::member::compacted_views::CompactedViews;
 use crate::metrics;
+use crate::overload::Unsent;
 use crate::rpc::metadata::is_response_compressed;
 use crate::rpc::reply::{self, Reply};
 use crate::rpc::status;
 use crate::rpc::yielding_stream::YieldingStream;
+use crate::services::{slow_readers, values};
 
 pub(crate) struct KvService {
     pub(crate) request: AdmittedRequest,
@@ -74,6 +75,8 @@ impl KvService {
             .request
             .admit_read(Operation::Range(&request, &self.request.caller))
             .await;
+        // The read may outlast a compaction.
+        let compact_revision = self.compact_revision();
         let selected = match admitted {
             Ok(()) => self.select(request, page).await,
             Err(status) => Err(status),
@@ -92,7 +95,14 @@ impl KvService {
             (true, true) => Box::pin(values::load(&self.request.context, selection))
                 .await
                 .map(Reply::Small),
-            (false, true) => Box::pin(values::reply(&self.request, selection.into_message())).await,
+            (false, true) => {
+                Box::pin(values::reply(
+                    &self.request,
+                    selection.into_message(),
+                    compact_revision,
+                ))
+                .await
+            }
         }
     }
 
@@ -152,6 +162,10 @@ impl KvService {
         }
     }
 
+    fn compact_revision(&self) -> i64 {
+        self.request.context.published().view.compact_revision()
+    }
+
     #[inline]
     fn log_range(&self, range: &RangeRequest) -> Option<Box<Entry<'_>>> {
         let AdmittedRequest {
@@ -195,6 +209,7 @@ impl KvService {
             .context
             .access_log
             .command(&self.request.call, &command);
+        let compact_revision = self.compact_revision();
         let selected = self.select_txn(command, admission).await;
         if let Some(mut access) = access {
             access.end_read_txn(&selected);
@@ -206,7 +221,14 @@ impl KvService {
                     .await?
                     .into_response(),
             )),
-            false => Box::pin(values::reply(&self.request, selection.into_message())).await,
+            false => {
+                Box::pin(values::reply(
+                    &self.request,
+                    selection.into_message(),
+                    compact_revision,
+                ))
+                .await
+            }
         }
     }
 
@@ -240,13 +262,18 @@ impl KvService {
         self.request
             .admit_read(Operation::RangeStream(&request, &self.request.caller))
             .await?;
+        let compact_revision = self.compact_revision();
         if request.count_only || !is_in_key_order(&request) {
             // Such a stream has one chunk.
             let message = self.select(request, None).await?.into_message();
             self.request.call.release_read_permit();
-            let response = values::reply(&self.request, message.nested(TAG_RANGE_RESPONSE))
-                .await?
-                .into_response();
+            let response = values::reply(
+                &self.request,
+                message.nested(TAG_RANGE_RESPONSE),
+                compact_revision,
+            )
+            .await?
+            .into_response();
             return Ok(response.map(|empty| stream::iter([Ok(empty)]).boxed()));
         }
         let caller = self.request.caller.clone();
@@ -262,17 +289,27 @@ impl KvService {
         // A client may pause a stream while it makes other calls.
         self.request.call.release_read_permit();
         let context = Arc::clone(&self.request.context);
-        let responses =
-            stream::iter(RangeChunks::new(chunks, Arc::clone(&context))).then(move |chunk| {
-                let context = Arc::clone(&context);
-                async move {
-                    let chunk = values::load(&context, chunk?).await?;
-                    Ok(RangeStreamResponse {
-                        range_response: Some(chunk.into_response()),
-                    })
-                }
-            });
-        let responses = YieldingStream::new(responses.boxed(), chunk_bytes);
+        let (chunks, call) = (
+            RangeChunks::new(chunks, Arc::clone(&context)),
+            Arc::clone(&self.request.call),
+        );
+        let responses = stream::iter(chunks).then(move |chunk| {
+            let (context, call) = (Arc::clone(&context), Arc::clone(&call));
+            async move {
+                let chunk = chunk?;
+                let _memory = Unsent::for_message(&call, chunk.kvs_bytes()).await?;
+                Ok(RangeStreamResponse {
+                    range_response: Some(values::load(&context, chunk).await?.into_response()),
+                })
+            }
+        });
+        let responses = slow_readers::watch(
+            &self.request.context,
+            compact_revision,
+            responses.boxed(),
+            Message::encoded_len,
+        );
+        let responses = YieldingStream::new(responses, chunk_bytes);
         Ok(Response::new(Box::pin(responses)))
     }
 }

@@ -4,12 +4,14 @@ use std::hash::{BuildHasher, RandomState};
 use std::pin::Pin;
 use std::sync::Arc;
 
-use futures_util::{Stream, StreamExt};
+use futures_util::{Stream, StreamExt, stream};
 use metastore_core::api::command::Request as ReplicatedRequest;
+use metastore_core::api::error::ApplyError;
+use metastore_core::api::key::Keys;
 use metastore_core::api::lease::{LeaseRequestKind, LeaseResponse};
 use metastore_core::api::response::CommandResponse;
 use metastore_core::auth::Access;
-use metastore_core::mvcc::work::BYTES_PER_UNIT;
+use metastore_core::mvcc::work::{BYTES_PER_UNIT, Work};
 use metastore_proto::etcdserverpb::lease_server::Lease;
 use metastore_proto::etcdserverpb::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
@@ -17,13 +19,16 @@ use metastore_proto::etcdserverpb::{
     LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
 };
 use prost::Message;
+use tokio::time::timeout_at;
 use tonic::{Code, Request, Response, Status, Streaming};
 
 use super::renewals::Renewals;
 use super::until_stopped::until_stopped;
 use crate::admission::{AdmittedRequest, blocking_read};
 use crate::metrics;
-use crate::rpc::{reply, status};
+use crate::rpc::reply::{self, Reply};
+use crate::rpc::status;
+use crate::services::values::PIECE_BYTES;
 use crate::traces::operations;
 
 pub(crate) struct LeaseService {
@@ -65,6 +70,28 @@ impl LeaseService {
         let member = &self.request.context.member;
         let response = member.lease_request(Some(&self.request.call), query).await;
         response.map_err(|error| status::from_request_error(&error))
+    }
+
+    /// Reserves memory for a response with the keys of a lease, as far as this member knows them. A follower gets a copy
+    /// of them from the leader.
+    async fn reserve_for_keys(&self, id: i64) -> Result<(), Status> {
+        // A published view has the leases only while auth is enabled.
+        let state = self.request.context.member.state_view().await;
+        let leases = state.map_err(|it| status::from_request_error(&it))?.leases;
+        let measure = move |_: &_, work: &mut Work| {
+            let lease = leases.get(id);
+            lease.map_or(Ok(0), |it| encoded_bytes(&it.keys, work))
+        };
+        let (bytes, call) = (
+            blocking_read::run(&self.request, measure).await?,
+            &self.request.call,
+        );
+        call.release_read_permit();
+        if bytes >= call.response_bytes_max() {
+            let turn = timeout_at(call.deadline(), call.wait_for_oversize_permit());
+            turn.await.map_err(|_| status::deadline_exceeded())?;
+        }
+        Ok(call.reserve_response(bytes)?)
     }
 
     async fn keep_alive(&self, id: i64) -> Result<LeaseKeepAliveResponse, Status> {
@@ -152,6 +179,9 @@ impl Lease for LeaseService {
     ) -> Result<Response<LeaseTimeToLiveResponse>, Status> {
         let LeaseTimeToLiveRequest { id, keys } = request.into_inner();
         self.request.authorize(Access::AnyUser).await?;
+        if keys {
+            self.reserve_for_keys(id).await?;
+        }
         let query = LeaseRequestKind::TimeToLive { id, keys };
         let LeaseResponse::TimeToLive(status) = self.ask_lessor(query).await? else {
             return Err(status::unexpected_response("a time-to-live request"));
@@ -174,14 +204,13 @@ impl Lease for LeaseService {
         self.request
             .authorize(Access::ReadKeys(&status.keys))
             .await?;
-        let encoded = blocking_read::run(&self.request, move |_, work| {
-            for key in status.keys.iter() {
-                work.add(1 + key.len() as u64 / BYTES_PER_UNIT)?;
-            }
-            let keys = status.keys.iter().map(<[u8]>::to_vec).collect();
-            Ok(LeaseTimeToLiveResponse { keys, ..response }.encode_to_vec())
-        });
-        Ok(reply::of_read(&self.request.call, encoded.await?.into())?.into_response())
+        let keys = status.keys.clone();
+        let measure = move |_: &_, work: &mut Work| encoded_bytes(&keys, work);
+        let bytes = response.encoded_len() + blocking_read::run(&self.request, measure).await?;
+        self.request.call.release_read_permit();
+        let first = [&reply::prefix(bytes)?[..], &response.encode_to_vec()].concat();
+        let pieces = stream::iter([first]).chain(stream::iter(key_pieces(status.keys)));
+        Ok(Reply::Streamed(bytes, pieces.map(Ok).boxed()).into_response())
     }
 
     async fn lease_leases(
@@ -211,6 +240,29 @@ impl Lease for LeaseService {
         });
         Ok(reply::of_read(&self.request.call, encoded.await?.into())?.into_response())
     }
+}
+
+/// Encodes the keys of a response while it is sent. Messages that follow each other are merged.
+fn key_pieces(keys: Keys) -> impl Iterator<Item = Vec<u8>> + Send {
+    let mut keys = keys.into_copies();
+    std::iter::from_fn(move || {
+        let (mut piece, mut bytes) = (LeaseTimeToLiveResponse::default(), 0);
+        while bytes < PIECE_BYTES
+            && let Some(key) = keys.next()
+        {
+            bytes += key.len();
+            piece.keys.push(key);
+        }
+        (!piece.keys.is_empty()).then(|| piece.encode_to_vec())
+    })
+}
+
+/// The bytes that these keys take in a response.
+fn encoded_bytes(keys: &Keys, work: &mut Work) -> Result<usize, ApplyError> {
+    keys.iter().try_fold(0, |bytes, key| {
+        work.add(1 + key.len() as u64 / BYTES_PER_UNIT)?;
+        Ok(bytes + 1 + prost::length_delimiter_len(key.len()) + key.len())
+    })
 }
 
 /// A positive id that nobody can predict.

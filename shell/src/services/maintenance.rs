@@ -23,11 +23,11 @@ use metastore_proto::etcdserverpb::{
 };
 use tonic::{Request, Response, Status};
 
-use crate::admission::values;
 use crate::admission::{AdmittedRequest, blocking_read};
 use crate::config;
 use crate::member::compaction_hashes::CompactionHashes;
 use crate::rpc::status;
+use crate::services::values;
 use crate::snapshot::FULL_TTL;
 
 pub(crate) struct MaintenanceService {

@@ -10,11 +10,11 @@ use std::task::{Context as TaskContext, Poll, ready};
 use bytes::BufMut;
 use futures_util::Stream;
 use futures_util::future::BoxFuture;
-use futures_util::{StreamExt, stream};
+use futures_util::{StreamExt, TryStreamExt, stream};
 use http::Request as HttpRequest;
 use metastore_core::api::error::AuthError;
 use metastore_core::auth::Access;
-use metastore_core::watch::{Content, Response as HubResponse, StreamsEnded, requested_range};
+use metastore_core::watch::{Content, Response as HubResponse, StreamEnd, requested_range};
 use metastore_proto::etcdserverpb::watch_request::RequestUnion;
 use metastore_proto::etcdserverpb::{ResponseHeader, WatchCreateRequest, WatchRequest};
 use tonic::body::Body;
@@ -26,12 +26,12 @@ use tonic_prost::ProstCodec;
 
 use self::handover::Handover;
 use super::watch_streams::WatchStream;
-use crate::admission::AdmittedRequest;
-use crate::admission::values;
+use crate::admission::{AdmittedRequest, Context};
 use crate::overload::Overloaded;
-use crate::rpc::large_message::LargeMessage;
+use crate::rpc::large_message::{LargeMessage, Pieces};
 use crate::rpc::yielding_stream::YieldingStream;
 use crate::rpc::{reply, status};
+use crate::services::{slow_readers, values};
 
 /// The Watch service. It does not implement tonic's generated trait, because its events are already encoded.
 pub(crate) struct WatchService {
@@ -77,8 +77,8 @@ pub(crate) struct WatchCall {
     stream: WatchStream,
     handover: Handover,
     large: LargeMessage,
-    /// A response whose first values are being read. It yields `None` once it has put a large response into its slot.
-    loading: Option<BoxFuture<'static, Result<Option<EncodedResponse>, Status>>>,
+    /// A small response whose values are being read.
+    loading: Option<BoxFuture<'static, Result<EncodedResponse, Status>>>,
     /// A request that this member would deny, while it catches up. Later ones wait: clients rely on the order.
     denied: Option<BoxFuture<'static, Result<WatchRequest, Status>>>,
     /// Responses since a request was last looked for.
@@ -88,6 +88,9 @@ pub(crate) struct WatchCall {
 /// After so many responses a request is read, whatever other responses wait. A stream that reads history takes turns
 /// between that and its queue, so two responses make room for the answer to a request. So answers never pile up.
 const RESPONSES_PER_REQUEST: u32 = 2;
+
+/// A larger response is neither loaded nor encoded before the budget has room for it.
+const UNRESERVED_BYTES_MAX: usize = 32 << 10;
 
 /// Requests that are read before the call yields to the other tasks of the thread. Not every request has a response,
 /// and a client can send many of those.
@@ -182,25 +185,21 @@ impl WatchCall {
         mut encoded: EncodedResponse,
         cx: &mut TaskContext<'_>,
     ) -> Poll<Result<EncodedResponse, Status>> {
-        let Some((mut first, pieces)) = encoded.response.pieces(&encoded.header) else {
+        let bytes = encoded.response.encoded_len(&encoded.header);
+        if bytes > UNRESERVED_BYTES_MAX {
+            *self.large.slot() = Some((bytes, encoded.into_pieces(&self.request.context, bytes)?));
+            return Poll::Pending;
+        }
+        let Some((mut message, pieces)) = encoded.response.pieces(&encoded.header) else {
             return Poll::Ready(Ok(encoded));
         };
-        let (context, large) = (Arc::clone(&self.request.context), self.large.clone());
-        let mut pieces = values::load_pieces(&context, pieces);
+        let mut pieces = values::load_pieces(&self.request.context, pieces);
         self.loading = Some(Box::pin(async move {
-            let bytes = encoded.response.encoded_len(&encoded.header);
-            first.extend(pieces.next().await.expect("there is an event")?);
-            if first.len() == bytes {
-                encoded.loaded = Some(first);
-                return Ok(Some(encoded));
+            while let Some(piece) = pieces.next().await {
+                message.extend(piece?);
             }
-            let has_known_damage = context.published().view.files().has_known_damage();
-            if has_known_damage && let Some((_, all)) = encoded.response.pieces(&encoded.header) {
-                values::verify_pieces(&context, all).await?;
-            }
-            let head = [Ok(reply::prefix(bytes)?.into()), Ok(first)];
-            *large.slot() = Some((bytes, stream::iter(head).chain(pieces).boxed()));
-            Ok(None)
+            encoded.loaded = Some(message);
+            Ok(encoded)
         }));
         self.poll_loading(cx)
     }
@@ -214,7 +213,7 @@ impl WatchCall {
                 .poll(cx)
         );
         self.loading = None;
-        loaded.transpose().map_or(Poll::Pending, Poll::Ready)
+        Poll::Ready(loaded)
     }
 
     /// The next request. It is pending also when there will be none.
@@ -258,9 +257,7 @@ impl Stream for WatchCall {
                         let encoded = self.with_header(response, term)?;
                         return self.send(encoded, cx).map(Some);
                     }
-                    Poll::Ready(Err(StreamsEnded)) => {
-                        return Poll::Ready(Some(Err(status::server_stopped())));
-                    }
+                    Poll::Ready(Err(end)) => return Poll::Ready(Some(Err(status_of(end)))),
                     Poll::Pending => {}
                 }
             }
@@ -282,6 +279,13 @@ impl Stream for WatchCall {
     }
 }
 
+fn status_of(end: StreamEnd) -> Status {
+    match end {
+        StreamEnd::Stopped => status::server_stopped(),
+        StreamEnd::TooSlow => slow_readers::too_slow(),
+    }
+}
+
 fn response_bytes(item: &Result<EncodedResponse, Status>) -> usize {
     item.as_ref()
         .map_or(0, |it| it.response.encoded_len(&it.header))
@@ -293,6 +297,40 @@ pub(crate) struct EncodedResponse {
     header: ResponseHeader,
     /// The whole message, if its values came from disk.
     loaded: Option<Vec<u8>>,
+}
+
+impl EncodedResponse {
+    /// The message of `bytes` bytes after its gRPC prefix. It takes memory only when it is polled.
+    fn into_pieces(self, context: &Arc<Context>, bytes: usize) -> Result<Pieces, Status> {
+        let (response, header) = (self.response, self.header);
+        let mut first = Vec::from(reply::prefix(bytes)?);
+        let Some(compact_revision) = response.compact_revision() else {
+            return Ok(Box::pin(stream::once(async move {
+                first.reserve_exact(bytes);
+                response.encode(&header, &mut first);
+                Ok(first)
+            })));
+        };
+        let loader = Arc::clone(context);
+        let pieces = stream::once(async move {
+            let pieces = || response.pieces(&header).expect("it refers to records");
+            if loader.published().view.files().has_known_damage() {
+                values::verify_pieces(&loader, pieces().1).await?;
+            }
+            let (envelope, events) = pieces();
+            let mut events = values::load_pieces(&loader, events);
+            first.extend(envelope);
+            first.extend(events.next().await.expect("there is an event")?);
+            Ok::<_, Status>(stream::iter([Ok(first)]).chain(events))
+        });
+        let pieces = pieces.try_flatten().boxed();
+        Ok(slow_readers::watch(
+            context,
+            compact_revision,
+            pieces,
+            Vec::len,
+        ))
+    }
 }
 
 /// Decodes requests, and writes responses that are encoded already.
@@ -342,7 +380,6 @@ mod tests {
     use metastore_core::watch::HubConfig;
 
     use super::*;
-    use crate::admission::Context;
     use crate::member::view_feed::ViewFeed;
     use crate::services::watch_streams;
 

@@ -15,9 +15,7 @@ use metastore_core::api::auth::Caller;
 use metastore_core::api::error::RequestError;
 use metastore_core::api::key::KeyRange;
 use metastore_core::state::published::Published;
-use metastore_core::watch::{
-    HubConfig, Response, StreamKey, StreamsEnded, ViewSource, WatchStreams,
-};
+use metastore_core::watch::{HubConfig, Response, StreamEnd, StreamKey, ViewSource, WatchStreams};
 use metastore_proto::etcdserverpb::WatchCreateRequest;
 use metastore_proto::metastorepb::Watchers;
 use tokio::sync::watch;
@@ -90,8 +88,9 @@ pub(crate) async fn run(feed: ViewFeed) {
     }
 }
 
-/// Adds the streams and watchers of this thread to the metrics, once a second.
-pub(crate) async fn report(thread: usize) {
+/// Adds the streams and watchers of this thread to the metrics, once a second. It also ends the streams that have held
+/// compacted data for `patience`, and keeps their queues within `bytes_max`, which follows the memory limit.
+pub(crate) async fn report(thread: usize, patience: Duration, bytes_max: impl Fn() -> usize) {
     let gauges = [
         &metrics::WATCH_STREAMS,
         &metrics::WATCHERS,
@@ -99,6 +98,12 @@ pub(crate) async fn report(thread: usize) {
     ];
     let mut reported = [0; 3];
     loop {
+        with_watches(|it| it.streams.set_bytes_max(bytes_max()));
+        if with_watches(|it| it.streams.end_slow(it.origin.elapsed(), patience)) > 0 {
+            tracing::warn!(
+                "ending a watch stream that its client does not read, because it holds compacted data"
+            );
+        }
         let found = with_watches(|watches| {
             let hub = watches.streams.active_hub()?;
             Some((
@@ -252,7 +257,7 @@ impl WatchStream {
     pub(crate) fn poll_next(
         &self,
         cx: &mut Context<'_>,
-    ) -> Poll<Result<(Response, u64), StreamsEnded>> {
+    ) -> Poll<Result<(Response, u64), StreamEnd>> {
         with_watches(|watches| watches.streams.poll_next(self.key, cx))
     }
 }

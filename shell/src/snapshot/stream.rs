@@ -4,8 +4,7 @@ use std::io::{self, Write};
 
 use aws_lc_rs::digest::{Context, SHA256};
 use metastore_core::etcd_snapshot::{Export, LeaseTime};
-use metastore_core::mvcc::Record;
-use metastore_core::mvcc::View;
+use metastore_core::mvcc::{Damage, Record, View};
 use metastore_core::state::StateView;
 use tokio::sync::mpsc::{Receiver, Sender, channel};
 
@@ -36,15 +35,15 @@ pub struct Chunk {
 /// The chunks of a snapshot. They end with an error if a value is damaged.
 pub type Chunks = Receiver<io::Result<Chunk>>;
 
-/// Starts the encoding thread. It exits when the receiver is dropped, and holds `permit` until then.
+/// Starts the encoding thread. It exits when the receiver is dropped, and drops `repair` then. That function may wait for an
+/// intact copy of a damaged value.
 pub fn spawn(
     state: StateView,
     selection: Selection,
-    permit: impl Send + 'static,
+    repair: impl Fn(&Damage) -> Option<Record> + Send + 'static,
 ) -> io::Result<Chunks> {
     let (sender, chunks) = channel(QUEUED_CHUNKS);
     background::spawn("snapshot", move || {
-        let _permit = permit;
         let export = match &selection {
             Selection::Snapshot(lease_time) => Export::snapshot(&state, *lease_time),
             Selection::Changes(records, views) => {
@@ -57,7 +56,7 @@ pub fn spawn(
             remaining: export.bytes(),
             hash: Context::new(&SHA256),
         };
-        if let Err(error) = export.write(&mut output) {
+        if let Err(error) = export.with_repair(&repair).write(&mut output) {
             // If the receiver is gone, that was the error.
             let _ = output.sender.blocking_send(Err(error));
             return Ok(());

@@ -41,9 +41,9 @@ pub(super) fn check_syntax(certificate: &X509Certificate<'_>) -> Result<()> {
     );
     check_name(certificate.subject())?;
     check_name(certificate.issuer())?;
-    if let Ok(PublicKey::RSA(key)) = certificate.public_key().parsed() {
+    if let Some(bits) = rsa_bits(certificate) {
         ensure!(
-            bits(key.modulus) <= *RSA_BITS.end(),
+            bits <= *RSA_BITS.end(),
             "has an RSA key of more than {} bits",
             RSA_BITS.end()
         );

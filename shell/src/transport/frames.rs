@@ -19,7 +19,7 @@ use super::preface::{FRAME_HEADER_BYTES, HTTP2_PREFACE};
 pub(crate) const FRAME_BYTES_MAX: u32 = 16 << 10;
 
 /// Frame types and flags of RFC 9113, section 6.
-const HEADERS: u8 = 1;
+pub(super) const HEADERS: u8 = 1;
 const RST_STREAM: u8 = 3;
 const SETTINGS: u8 = 4;
 const PING: u8 = 6;
@@ -46,6 +46,8 @@ pub(crate) enum Violation {
     Trailers,
     #[error("the headers of a request are malformed or too large")]
     Headers,
+    #[error("too many connections have not finished their large headers")]
+    HeaderBudget,
 }
 
 impl Violation {
@@ -78,9 +80,9 @@ pub(super) struct Scanned {
 }
 
 #[derive(Clone, Copy)]
-struct FrameHeader {
-    length: usize,
-    kind: u8,
+pub(super) struct FrameHeader {
+    pub(super) length: usize,
+    pub(super) kind: u8,
     flags: u8,
     stream: u32,
 }
@@ -203,7 +205,7 @@ impl FrameScanner {
 }
 
 impl FrameHeader {
-    fn read(bytes: &[u8]) -> Option<Self> {
+    pub(super) fn read(bytes: &[u8]) -> Option<Self> {
         let [high, middle, low, kind, flags, stream @ ..] =
             *bytes.first_chunk::<FRAME_HEADER_BYTES>()?;
         Some(Self {

@@ -19,9 +19,10 @@ use bytes::{Buf, Bytes, BytesMut};
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
 
-use super::frames::{FrameScanner, ResetFinder, Violation};
+use super::frames::{FrameHeader, FrameScanner, HEADERS, ResetFinder, Violation};
 use super::preface::{FRAME_HEADER_BYTES, HTTP2_PREFACE, PrefaceDetector};
 use super::rejection::log_reset;
+use super::request_head::RequestHead;
 use super::socket::MaybeTlsStream;
 
 /// Bytes that are buffered at most; with more, writing waits for the socket.
@@ -46,6 +47,7 @@ struct SocketState {
     scanned: Bytes,
     /// Bytes that have been read but not scanned yet. They follow `scanned`.
     held: BytesMut,
+    head: RequestHead,
     last_read: Instant,
     frames: FrameScanner,
     resets: ResetFinder,
@@ -89,6 +91,7 @@ impl BufferedSocket {
             resets: ResetFinder::default(),
             scanned: Bytes::new(),
             held: BytesMut::new(),
+            head: RequestHead::default(),
             last_read: Instant::now(),
             turn: Turn::default(),
             calls_while_blocked: 0,
@@ -138,19 +141,15 @@ impl BufferedSocket {
     /// Waits until the client starts a request, without sending it anything. Call it after [`Self::begins_with_http2`].
     /// The socket is unusable if this fails or is cancelled.
     pub(crate) async fn wait_for_first_request(&mut self) -> io::Result<()> {
-        const HEADERS: u8 = 1;
         let (mut read, mut frame) = (Vec::new(), HTTP2_PREFACE.len());
         while frame < READ_BYTES {
-            match read.get(frame..frame + FRAME_HEADER_BYTES) {
-                Some([_, _, _, HEADERS, ..]) => {
+            match read.get(frame..).and_then(FrameHeader::read) {
+                Some(FrameHeader { kind: HEADERS, .. }) => {
                     let mut socket = self.0.lock();
                     socket.scanned = [&read[..], &socket.scanned].concat().into();
                     return Ok(());
                 }
-                Some(&[high, middle, low, ..]) => {
-                    let length = u32::from_be_bytes([0, high, middle, low]);
-                    frame += FRAME_HEADER_BYTES + length as usize;
-                }
+                Some(header) => frame += FRAME_HEADER_BYTES + header.length,
                 _ => {
                     if self.read_buf(&mut read).await? == 0 {
                         break;
@@ -181,6 +180,18 @@ impl BufferedSocket {
             }
         };
         let _ = tokio::time::timeout(LINGER_MAX, closed).await;
+    }
+
+    /// Says whether the next bytes of HTTP/1 are the head of a request.
+    pub(crate) fn expect_head(&self, is_expected: bool) {
+        let head = &mut self.0.lock().head;
+        head.http1_bytes = is_expected.then_some(0);
+        head.hold(0).expect("nothing is taken");
+    }
+
+    /// Resolves when the client has left large headers unfinished for too long.
+    pub(crate) fn head_timed_out(&self) -> impl Future<Output = ()> + use<> {
+        self.0.lock().head.timed_out()
     }
 
     /// When the client last sent anything.
@@ -228,8 +239,14 @@ impl SocketState {
         }
         held.advance(used);
         if !held.is_empty() {
-            self.held = held;
+            // A short rest must not keep the memory of a long block.
+            self.held = if used > READ_BYTES {
+                held[..].into()
+            } else {
+                held
+            };
         }
+        self.head.hold(self.held.len())?;
         Ok(used > 0)
     }
 
@@ -256,6 +273,11 @@ impl SocketState {
         };
         if used < bytes.len() {
             self.held.extend_from_slice(&bytes[used..]);
+        }
+        if let Some(head_bytes) = &mut self.head.http1_bytes {
+            *head_bytes += bytes.len();
+            let head_bytes = *head_bytes;
+            self.head.hold(head_bytes)?;
         }
         let has_ended = bytes.is_empty();
         buf.advance(unchanged);

@@ -11,6 +11,7 @@
 mod careless;
 mod client;
 mod faults;
+mod health;
 mod members;
 mod phases;
 mod plan;
@@ -52,7 +53,7 @@ fn round(seed: u64, count: usize, length: Duration) {
     let plan = Plan::draw(seed, count, length);
     LocalSet::new().block_on(&single_threaded_runtime(), async {
         let run = Run::new(seed, Members::new(count));
-        if let Err(failure) = phases::run_phases(&run, plan, length).await {
+        if let Err(failure) = phases::run_phases(&run, plan, (seed, length)).await {
             let kept = run.members.keep();
             panic!(
                 "{}: {}\nseed {seed}; the members' files are kept in {kept:?}",

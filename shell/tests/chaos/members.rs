@@ -166,6 +166,15 @@ impl Members {
         (0..self.count()).map(keep).collect()
     }
 
+    pub(crate) fn data_dir(&self, index: usize) -> PathBuf {
+        self.server(index).data_dir()
+    }
+
+    /// What the last process of a member has logged.
+    pub(crate) fn log(&self, index: usize) -> String {
+        self.server(index).stderr()
+    }
+
     fn server(&self, index: usize) -> RefMut<'_, ServerProcess> {
         RefMut::map(self.members[index].borrow_mut(), |it| &mut it.server)
     }

@@ -14,10 +14,14 @@ use tokio::time::{Instant, sleep, timeout};
 use super::client::Client;
 use super::plan::Plan;
 use super::run::Run;
-use super::{faults, watchers, workload};
+use super::{faults, health, watchers, workload};
 
 /// Runs all phases.
-pub(crate) async fn run_phases(run: &Rc<Run>, plan: Plan, length: Duration) -> Result<(), Failure> {
+pub(crate) async fn run_phases(
+    run: &Rc<Run>,
+    plan: Plan,
+    (seed, length): (u64, Duration),
+) -> Result<(), Failure> {
     for index in 0..run.members.count() {
         run.members.start(index);
     }
@@ -44,6 +48,8 @@ pub(crate) async fn run_phases(run: &Rc<Run>, plan: Plan, length: Duration) -> R
     }
     writes_are_served(&mut probe, HEAL_LIMIT).await?;
     run.log("the cluster serves again");
+    health::is_reported_truly(run, seed).await?;
+    writes_are_served(&mut probe, HEAL_LIMIT).await?;
     sleep(SETTLE).await;
     leases_end(run, &mut probe).await?;
     members_agree(run, &mut probe).await?;

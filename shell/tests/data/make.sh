@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # make.sh PROGRAM VERSION: writes version-VERSION.tar.gz, a data directory with a checkpoint and a log after it.
 # Run it once for each cluster version, with the release that has it. Needs etcdctl and curl.
+# version-2-to-6.tar.gz is version-2.tar.gz after a start and a stop of release 0.2.0.
 set -euo pipefail
 program=$(realpath "$1") version=$2 here=$(realpath "$(dirname "$0")")
 folder=$(mktemp -d)
@@ -13,29 +14,25 @@ start() {
 trap 'kill $! 2>/dev/null || true; rm -r "$folder"' EXIT
 
 start --snapshot-count 2
-if [ "$version" -ge 1 ]; then
-    etcdctl user add root:secret-root
-    etcdctl auth enable
-    export ETCDCTL_USER=root:secret-root
-fi
+etcdctl user add root:secret-root
+etcdctl auth enable
+export ETCDCTL_USER=root:secret-root
 etcdctl endpoint health
-if [ "$version" -ge 2 ]; then "$program" quota set a 1MB; fi
+"$program" quota set a 1MB
 etcdctl put leased 1 --lease "$(etcdctl lease grant 100000 | cut -d' ' -f2)"
 for key in a b c a; do etcdctl put $key old; done
-if [ "$version" -ge 4 ]; then etcdctl put large "$(printf '%01000d' 7)"; fi
+etcdctl put large "$(printf '%01000d' 7)"
 etcdctl compaction 3
 sleep 1
 kill $! && wait
 
 start
 etcdctl del b
-if [ "$version" -ge 2 ]; then "$program" quota set-rate app 5; fi
+"$program" quota set-rate app 5
 printf 'value("a") = "old"\n\nput a new\ndel c\n\n\n' | etcdctl txn
 etcdctl endpoint hashkv -w json >hash.json
-if [ "$version" -ge 1 ]; then
-    token=$(curl -sf $ETCDCTL_ENDPOINTS/v3/auth/authenticate -d '{"name":"root","password":"secret-root"}' | grep -oE '[a-zA-Z]{16}\.[0-9]+')
-    curl -sf $ETCDCTL_ENDPOINTS/v3/maintenance/alarm -H "Authorization: $token" -d '{"action":1,"memberID":7,"alarm":1}'
-fi
+token=$(curl -sf $ETCDCTL_ENDPOINTS/v3/auth/authenticate -d '{"name":"root","password":"secret-root"}' | grep -oE '[a-zA-Z]{16}\.[0-9]+')
+curl -sf $ETCDCTL_ENDPOINTS/v3/maintenance/alarm -H "Authorization: $token" -d '{"action":1,"memberID":7,"alarm":1}'
 kill -9 $! && wait
 find data -type f -size +1M -exec fallocate --dig-holes {} \;
 tar --sparse --hole-detection=raw --owner 0 --group 0 --numeric-owner -czf "$here/version-$version.tar.gz" data hash.json

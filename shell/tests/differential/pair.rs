@@ -231,11 +231,16 @@ impl Pair {
         })
     }
 
-    /// Whether etcd has crashed while the other server still runs.
-    pub(crate) fn only_the_reference_has_ended(&mut self) -> bool {
+    /// Whether an etcd has crashed, and MetaStore has not. If the subject is an etcd too, one or both may crash.
+    pub(crate) fn only_etcd_has_ended(&mut self) -> bool {
         // A connection breaks shortly before its process exits.
         std::thread::sleep(Duration::from_secs(1));
-        self.subject_process.is_running() && !self.reference_process.is_running()
+        let subject_runs = self.subject_process.is_running();
+        let reference_runs = self.reference_process.is_running();
+        match self.subject_is_etcd {
+            true => !subject_runs || !reference_runs,
+            false => subject_runs && !reference_runs,
+        }
     }
 
     /// Prints the end of the log of a crashed server, which explains a missing response.

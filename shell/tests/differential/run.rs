@@ -143,7 +143,7 @@ impl Run<'_> {
         playing.history.push(step.clone());
         match difference_of(&mut playing.pair, step) {
             Ok(responses) => (playing, responses),
-            Err(_) if playing.pair.only_the_reference_has_ended() => (self.play_on(playing), None),
+            Err(_) if playing.pair.only_etcd_has_ended() => (self.play_on(playing), None),
             Err(difference) => self.report(playing, &difference, false),
         }
     }

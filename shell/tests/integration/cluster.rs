@@ -1,6 +1,7 @@
 //! Clusters: bootstrap, membership changes, and the loss of members.
 
 mod bootstrap;
+mod drop_out;
 mod full_disk;
 pub(crate) mod hung_disk;
 mod lost_disk;

@@ -1,5 +1,6 @@
 //! One server process: its start and stop, its limits, and its connections.
 
+mod bounds;
 mod cost;
 mod determinism;
 mod footprint;

@@ -337,6 +337,30 @@ async fn a_cluster_repairs_the_damage_that_a_read_an_entry_or_the_scrub_finds() 
 }
 
 #[tokio::test]
+async fn value_files_that_are_truncated_during_a_scrub_are_repaired_without_its_long_pause() {
+    let mut cluster = Cluster::of(3, &[NO_BUDGET]);
+    cluster.start();
+    let member = &mut cluster.members[0];
+    for number in 0..30 {
+        put(member, &name(number), &"v".repeat(1 << 20))
+            .await
+            .unwrap();
+    }
+    settle(member).await;
+    member.stop();
+    member.start();
+    // The scrub begins after a second, and then reads ten values in a second.
+    tokio::time::sleep(Duration::from_secs(2)).await;
+    value_files(member)
+        .iter()
+        .for_each(|it| fs::write(it, "").unwrap());
+    for passes in 1..=2 {
+        wait_for_metric(member, "metastore_scrubs_total", passes).await;
+    }
+    wait_for_metric(member, "metastore_values_repaired_total", 30).await;
+}
+
+#[tokio::test]
 async fn two_followers_that_both_need_a_compacted_value_get_snapshots() {
     let mut cluster = Cluster::of(3, &[]);
     cluster.start();

@@ -1,7 +1,7 @@
 //! Safe bindings to the parts of AWS-LC that aws-lc-rs does not expose: the validation of X.509 certification paths,
 //! and RSA with keys of fewer than 2048 bits.
 //!
-//! This is the only crate of the server with unsafe code, and it holds no policy. Which certificates are acceptable is
+//! This crate has unsafe code, and holds no policy. Which certificates are acceptable is
 //! decided in `shell/src/tls/`.
 
 #![deny(clippy::undocumented_unsafe_blocks)]

@@ -137,8 +137,9 @@ fn serve(
         };
         let put = Request::Put(put);
         let response = lone.propose(put.clone())?;
+        // This process publishes no attributes, so the quotas of the last one stay.
         let is_full = matches!(response, Err(RequestError::NoSpace(_)))
-            && cluster.world.quota_bytes.is_some();
+            && (cluster.world.quota_bytes.is_some() || cluster.world.machine_faults > 0);
         if let (Err(error), None, false) = (response, published.alarms().next(), is_full) {
             return Err(format!("it rejects a write: {error:?}"));
         }

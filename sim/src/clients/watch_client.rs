@@ -10,7 +10,7 @@ use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 
 use madsim::time::timeout;
-use metastore_core::watch::{Response, StreamKey, StreamsEnded};
+use metastore_core::watch::{Response, StreamEnd, StreamKey};
 use metastore_model::watch::guarantees::Silence;
 use metastore_proto::etcdserverpb::{ResponseHeader, WatchCreateRequest, WatchResponse};
 use prost::Message as _;
@@ -133,7 +133,7 @@ impl WatchClient {
     }
 
     /// The next response, without recording anything.
-    pub(crate) async fn next(&mut self) -> Result<Response, StreamsEnded> {
+    pub(crate) async fn next(&mut self) -> Result<Response, StreamEnd> {
         poll_fn(|cx| self.poll(cx)).await
     }
 
@@ -171,7 +171,7 @@ impl WatchClient {
                 self.record(decoded(&response));
                 ReadResult::Received
             }
-            Ok(Err(StreamsEnded)) => ReadResult::Ended,
+            Ok(Err(StreamEnd::Stopped | StreamEnd::TooSlow)) => ReadResult::Ended,
             Err(_) if alive => ReadResult::Silent,
             Err(_) => {
                 let details = format!("m{} has ended, and a stream of it did not", self.process.id);
@@ -191,7 +191,7 @@ impl WatchClient {
     }
 
     /// Polls the stream if it was woken.
-    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<Response, StreamsEnded>> {
+    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<Response, StreamEnd>> {
         *self.wake_flag.waker() = Some(cx.waker().clone());
         if !self.wake_flag.woken.swap(false, Ordering::Relaxed) {
             return Poll::Pending;

@@ -115,6 +115,7 @@ impl Disk {
     pub(crate) fn new(member_id: u64, segment_bytes: usize, mut rng: Rng) -> Self {
         let settings = Settings {
             wal: WalOptions {
+                replay_bytes_max: u64::MAX,
                 segment_bytes: segment_bytes as u64,
                 first_segment_bytes_max: [512, u64::MAX][rng.index(2)],
                 sync: true,

@@ -10,14 +10,11 @@ use metastore_core::api::lock::LockCallEnd;
 use metastore_core::api::request::ClientRequest;
 use metastore_core::api::response::ClientResponse;
 use metastore_core::api::standing::{Answer, Question};
-use metastore_core::member::Input;
-use metastore_core::member::Member;
-use metastore_core::member::Output;
+use metastore_core::member::{Input, Member, Output, Report, Stop};
 use metastore_core::raft::disk_op::DiskOp;
 use metastore_core::raft::{MessageKind, PeerMessage};
 use metastore_core::state::StateView;
 use metastore_core::state::published::Published;
-use metastore_core::state::quota::CHECKED_AT_APPLY_SINCE;
 use metastore_core::storage::wal::Record;
 
 use super::storage::StoreOp;
@@ -75,7 +72,7 @@ pub(crate) struct StateSummary {
     pub(crate) revision: i64,
     pub(crate) state_hash: u64,
     /// The response to the Hash method of the maintenance API.
-    api_hash: u32,
+    pub(crate) api_hash: u32,
     /// The size of the store in bytes, including records that background compaction has not yet removed.
     pub(crate) bytes_in_use: u64,
     pub(crate) leader: Option<u64>,
@@ -235,36 +232,32 @@ fn perform(cluster: &Rc<Cluster>, process: &Rc<Process>, member: &mut Member) ->
             Output::Compacted { revision } => cluster.check_compacted(process, member, revision),
             Output::Login { .. } => {}
             Output::AttributesPublished => process.is_unannounced.set(false),
-            Output::Removed | Output::Retired { .. } => removed = true,
+            Output::Stop(Stop::Removed | Stop::Retired { .. }) => removed = true,
             Output::Ask {
                 round,
                 urls,
                 question,
             } => cluster.ask(process, round, urls, &question),
-            Output::Findings(_) | Output::Yielded(_) | Output::Resumes => {
+            Output::Findings(_) | Output::Stop(Stop::Yielded(_) | Stop::Resumes) => {
                 let details = format!("m{} has found another history", process.id);
                 cluster.fail(Failure::new("one-history", details));
             }
             Output::Directories(check) => cluster.handshakes.set_known(process.id, &check.known),
-            Output::LostDirectory { .. } => cluster.lost_directory(process.id),
-            Output::SnapshotWithheld { target, .. } => cluster.withheld_snapshot(process, target),
-            Output::Diverged { leader, index } | Output::Disputed { leader, index, .. } => {
+            Output::Stop(Stop::LostDirectory { .. }) => cluster.lost_directory(process.id),
+            Output::Stop(
+                Stop::Diverged { leader, index } | Stop::Disputed { leader, index, .. },
+            ) => {
                 let id = process.id;
                 cluster.diverged.borrow_mut().insert(id);
                 let details =
                     format!("m{id} applied entry {index}, which its leader m{leader} lacks");
                 cluster.fail(Failure::new("one-history", details));
             }
-            Output::Corrupt { by_majority, .. } => cluster.declared_corrupt(process, by_majority),
-            Output::CorruptionCleared => cluster.declared_sound(process),
-            Output::ValuesRepaired { .. } => cluster.sometimes.saw(Situation::ValuesRepaired),
-            Output::AwaitsValue { .. } => cluster.sometimes.saw(Situation::AwaitedValue),
-            Output::ValueLost { .. } => {
+            Output::Report(report) => note_report(cluster, process, &report),
+            Output::Stop(Stop::ValueLost { .. }) => {
                 values::lost(cluster, process);
                 return false;
             }
-            Output::LearnerPromoted(_) => cluster.sometimes.saw(Situation::AutoPromoted),
-            Output::LockKeyCleanupFailed(_) => cluster.sometimes.saw(Situation::LockCleanupFailed),
         }
     }
     process
@@ -272,6 +265,18 @@ fn perform(cluster: &Rc<Cluster>, process: &Rc<Process>, member: &mut Member) ->
         .borrow_mut()
         .end_step(process.clock.at(now()), member);
     removed
+}
+
+fn note_report(cluster: &Rc<Cluster>, process: &Rc<Process>, report: &Report) {
+    match *report {
+        Report::SnapshotWithheld { target, .. } => cluster.withheld_snapshot(process, target),
+        Report::Corrupt { by_majority, .. } => cluster.declared_corrupt(process, by_majority),
+        Report::CorruptionCleared => cluster.declared_sound(process),
+        Report::ValuesRepaired { .. } => cluster.sometimes.saw(Situation::ValuesRepaired),
+        Report::AwaitsValue { .. } => cluster.sometimes.saw(Situation::AwaitedValue),
+        Report::LearnerPromoted(_) => cluster.sometimes.saw(Situation::AutoPromoted),
+        Report::LockKeyCleanupFailed(_) => cluster.sometimes.saw(Situation::LockCleanupFailed),
+    }
 }
 
 /// Passes a write on to the task of the log or of the checkpoints.
@@ -438,17 +443,8 @@ fn ending(process: &Process, pending: &PendingRequest, response: ClientResponse)
     }
 }
 
-/// An older release would have executed the entry.
-fn refused_at_apply(cluster: &Cluster, process: &Process, error: SpaceError) -> Ending {
+fn refused_at_apply(cluster: &Cluster, error: SpaceError) -> Ending {
     cluster.sometimes.saw(Situation::RefusedAtApply);
-    let version = process.published.borrow().cluster.version;
-    if version < CHECKED_AT_APPLY_SINCE {
-        let details = format!(
-            "m{} refuses an entry for space at version {version}",
-            process.id
-        );
-        cluster.fail(Failure::new("releases", details));
-    }
     no_space(cluster, error)
 }
 
@@ -465,7 +461,7 @@ fn respond(
     let pending = pending.expect("one response per token, and only for a pending request");
     let result = result.map(|response| ending(process, &pending, response));
     let ending = result.unwrap_or_else(|error| match error {
-        RequestError::NoSpace(error) => refused_at_apply(cluster, process, error),
+        RequestError::NoSpace(error) => refused_at_apply(cluster, error),
         error => Ending::Refused(error),
     });
     coverage::ended(cluster, process, &pending, &ending);

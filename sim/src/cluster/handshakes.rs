@@ -36,15 +36,11 @@ struct Sender {
 }
 
 impl Handshakes {
-    /// Registers a process that is starting. A process of the older release sends no directory id.
+    /// Registers a process that is starting.
     pub(super) fn start(&self, config: &MemberConfig, incarnation: u32) {
         let sender = Sender {
             incarnation,
-            directory: if config.version >= 3 {
-                config.directory_id
-            } else {
-                0
-            },
+            directory: config.directory_id,
             known: Directories::new(),
         };
         self.senders.borrow_mut().insert(config.id, sender);

@@ -9,7 +9,7 @@ use metastore_core::api::error::RequestError;
 use metastore_core::api::request::ClientRequest;
 use metastore_core::api::response::ClientResponse;
 use metastore_core::config::{AutoCompaction, MemberConfig};
-use metastore_core::member::{Input, Member, Output, Recovered};
+use metastore_core::member::{Input, Member, Output, Recovered, Stop};
 
 use super::Cluster;
 use super::disk::Disk;
@@ -134,7 +134,7 @@ impl<'a> LoneMember<'a> {
         match output {
             Output::Disk(op) => return Ok(self.disk.perform_at_once(self.now, op)),
             Output::Response { result, .. } => self.response = Some(result),
-            Output::Removed => return Err("it takes itself for removed".into()),
+            Output::Stop(Stop::Removed) => return Err("it takes itself for removed".into()),
             _ => {}
         }
         Ok(None)

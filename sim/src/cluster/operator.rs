@@ -8,7 +8,7 @@ use std::time::Duration;
 use madsim::time::sleep;
 use metastore_checkers::Failure;
 use metastore_core::api::command::MemberAttributes;
-use metastore_core::state::cluster::{VALUE_FILES_SINCE, VERSION};
+use metastore_core::state::cluster::{OLDEST_VERSION, VERSION};
 use metastore_core::state::published::Published;
 
 use super::{Cluster, Process};
@@ -56,8 +56,10 @@ impl Cluster {
         let attributes = MemberAttributes {
             member_id: id,
             name: format!("m{id}"),
-            // The older release has version 2, 3 or 4.
-            version: VERSION - u32::from(is_older) * [3, 4, 4, 3, 4, 2][(world.seed % 6) as usize],
+            version: match is_older {
+                true => OLDEST_VERSION,
+                false => VERSION,
+            },
             directory_id: self.disk(id).borrow().directory_id(),
             backend_quota_bytes,
             memory_quota_bytes,
@@ -76,14 +78,11 @@ impl Cluster {
         let (state, operator) = (&published.cluster, &self.operator);
         let mut wrong = None;
         if state.version < VERSION {
-            let field = match state.alarms.iter().find(|it| it.until_bytes.is_some()) {
-                Some(_) => Some("cluster.alarms.until_bytes"),
-                None => (state.history_id != 0).then_some("cluster.history_id"),
-            };
-            let has_files = state.version < VALUE_FILES_SINCE && published.view.files().bytes() > 0;
-            let field = field
-                .filter(|_| state.version < 3)
-                .or(has_files.then_some("view.files"));
+            let fields = [
+                ("cluster.unchecked", !state.unchecked.is_empty()),
+                ("cluster.absent", !state.absent.is_empty()),
+            ];
+            let field = fields.into_iter().find(|it| it.1).map(|it| it.0);
             let entry = || self.reference.borrow().describe(published.applied);
             wrong =
                 field.map(|it| format!("{it} is set at version {}\n{}", state.version, entry()));
@@ -130,7 +129,7 @@ impl Cluster {
         }
     }
 
-    /// Checks that the cluster eventually has the current version, and the smallest limits among its voters.
+    /// Checks that the cluster eventually has the current version, the smallest backend quota among its voters, and the memory of a quorum.
     pub(crate) async fn check_published_attributes(&self) -> Result<(), Failure> {
         let mut verdict = Ok(());
         for _ in 0..TRIES {
@@ -164,17 +163,22 @@ impl Cluster {
             return Err(Failure::new("liveness", details));
         }
         let started = self.operator.attributes.borrow();
-        let smallest = |bytes: fn(&MemberAttributes) -> u64| {
-            let voters = published
-                .committed_members
-                .iter()
-                .filter(|it| !it.is_learner);
-            let limits = voters.filter_map(|it| started.get(&it.id)).map(bytes);
-            limits.filter(|it| *it > 0).min()
+        let voters = published
+            .committed_members
+            .iter()
+            .filter(|it| !it.is_learner);
+        let voters = Vec::from_iter(voters.filter_map(|it| started.get(&it.id)));
+        let smallest = |bytes: fn(&MemberAttributes) -> u64, spared| {
+            let mut limits = Vec::from_iter(voters.iter().map(|it| bytes(it)).filter(|it| *it > 0));
+            limits.sort_unstable();
+            limits.get(spared).copied()
         };
         let expected = [
-            smallest(|it| it.backend_quota_bytes),
-            smallest(|it| it.memory_quota_bytes),
+            smallest(|it| it.backend_quota_bytes, 0),
+            smallest(
+                |it| it.memory_quota_bytes,
+                voters.len().saturating_sub(1) / 2,
+            ),
         ];
         let found = [published.limits.backend, published.limits.memory].map(|it| Some(it?.bytes));
         match found == expected {

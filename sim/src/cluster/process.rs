@@ -25,7 +25,7 @@ use super::driver::{self, Call};
 use super::recording::Recording;
 use super::values;
 use super::watch_streams::{self, PublishedViews, WatchStreams};
-use super::{Cluster, storage};
+use super::{Cluster, machine, storage};
 use crate::contract::Contract;
 use crate::faults;
 use crate::faults::schedule::DiskError;
@@ -268,6 +268,8 @@ impl Cluster {
     }
 
     fn spawn_tasks(self: &Rc<Self>, process: Rc<Process>, member: Member, rng: Rng) {
+        let memory = process.contract.borrow().config().memory();
+        spawn_local(machine::watch(Rc::clone(self), Rc::clone(&process), memory));
         spawn_local(driver::drive(Rc::clone(self), Rc::clone(&process), member));
         spawn_local(storage::write_log(Rc::clone(self), Rc::clone(&process)));
         spawn_local(storage::write_checkpoints(

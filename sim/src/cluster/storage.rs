@@ -1,10 +1,12 @@
 //! The two tasks that write a member's WAL and checkpoints, and the crashes that interrupt their writes.
 
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use madsim::time::sleep;
 use metastore_checkers::Failure;
+use metastore_core::api::trouble::{Disk, Trouble};
 use metastore_core::member::Input;
 use metastore_core::raft::disk_op::Stage;
 use metastore_core::raft::layout;
@@ -15,7 +17,7 @@ use metastore_core::storage::wal::Record;
 use metastore_disk::store::Written;
 
 use crate::cluster::driver::Call;
-use crate::cluster::{Cluster, Process, bump};
+use crate::cluster::{Cluster, Process, bump, machine};
 use crate::faults::schedule::DiskError;
 use crate::runner::sometimes::Situation;
 use crate::runner::trace::now;
@@ -210,7 +212,7 @@ pub(crate) async fn write_checkpoints(cluster: Rc<Cluster>, process: Rc<Process>
                 process.unwritten_checkpoints.update(|it| it - 1);
             }
             StoreOp::Stage(call, stage) => {
-                wait_while_hung(&cluster, &process).await;
+                wait_for_data_disk(&cluster, &process).await;
                 process.alive.get().then_some(())?;
                 cluster.sometimes.saw(Situation::ValuesStaged);
                 let reply = cluster
@@ -226,16 +228,18 @@ pub(crate) async fn write_checkpoints(cluster: Rc<Cluster>, process: Rc<Process>
 }
 
 fn checkpoints_fail(cluster: &Cluster, id: u64) -> bool {
-    cluster
-        .active_faults
-        .borrow()
-        .get(&id)
-        .is_some_and(|node| node.checkpoints_fail > 0)
+    cluster.active_faults.borrow().get(&id).is_some_and(|node| {
+        node.checkpoints_fail > 0
+            || matches!(
+                node.machine,
+                Some(Trouble::Fails(_) | Trouble::Missing(Disk::Data))
+            )
+    })
 }
 
 /// The input with the result of a checkpoint.
 pub(super) fn checkpointed(index: u64, result: Result<Written, String>) -> Input {
-    let files = result.as_ref().ok().and_then(|it| it.files.clone());
+    let files = result.as_ref().ok().map(|it| Arc::clone(&it.files));
     Input::Checkpointed {
         index,
         result: result.map(|it| it.bytes),
@@ -258,7 +262,7 @@ async fn write_checkpoint(
         .between(1, 4 * cluster.world.sync_ms_max);
     let longer = process.checkpoint_delay.take();
     sleep(longer + Duration::from_millis(takes * slowness(cluster, process.id))).await;
-    wait_while_hung(cluster, process).await;
+    wait_for_data_disk(cluster, process).await;
     if !process.alive.get() || crash_at(cluster, process, CrashPoint::During, "during a checkpoint")
     {
         return None;
@@ -292,8 +296,17 @@ async fn write_checkpoint(
     Some(())
 }
 
-/// Waits while the disk of a process hangs.
-pub(super) async fn wait_while_hung(cluster: &Cluster, process: &Process) {
+/// Waits while the data disk of a process hangs, alone or with that of the WAL.
+pub(super) async fn wait_for_data_disk(cluster: &Cluster, process: &Process) {
+    let hangs = || machine::fault(cluster, process.id) == Some(Trouble::Hangs(Disk::Data));
+    while process.alive.get() && hangs() {
+        sleep(Duration::from_millis(10)).await;
+    }
+    wait_while_hung(cluster, process).await;
+}
+
+/// Waits while both disks of a process hang.
+async fn wait_while_hung(cluster: &Cluster, process: &Process) {
     let hangs = || {
         let active_faults = cluster.active_faults.borrow();
         active_faults

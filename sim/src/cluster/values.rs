@@ -40,7 +40,7 @@ pub(super) fn read(cluster: &Rc<Cluster>, process: &Rc<Process>, call: u64, read
             .saturating_sub(6);
         if has_faults && takes > 0 {
             sleep(Duration::from_millis(takes)).await;
-            storage::wait_while_hung(&cluster, &process).await;
+            storage::wait_for_data_disk(&cluster, &process).await;
         }
         if !process.alive.get() {
             return;

@@ -12,7 +12,7 @@ use madsim::time::sleep;
 use metastore_core::api::auth::Caller;
 use metastore_core::state::published::Published;
 use metastore_core::watch::{
-    self, HubConfig, Response, StreamKey, StreamsEnded, ViewQueue, ViewSource,
+    self, HubConfig, Response, StreamEnd, StreamKey, ViewQueue, ViewSource,
 };
 use metastore_proto::etcdserverpb::WatchCreateRequest;
 
@@ -118,7 +118,7 @@ impl WatchStreams {
         &self,
         stream: StreamKey,
         cx: &mut Context<'_>,
-    ) -> Poll<Result<(Response, u64), StreamsEnded>> {
+    ) -> Poll<Result<(Response, u64), StreamEnd>> {
         self.0.borrow_mut().poll_next(stream, cx)
     }
 

@@ -18,6 +18,8 @@ pub(super) struct Checkpoints {
     /// The newest durable checkpoint of this process, and the index up to which the WAL is dropped.
     durable: Option<u64>,
     dropped: Option<u64>,
+    /// Whether a checkpoint has failed since the last one that succeeded, so that it is tried again.
+    has_failed: bool,
 
     /// While its own checkpoint is written: how many views have added values although there were too many.
     excess_views: Option<u32>,
@@ -47,16 +49,14 @@ impl Checkpoints {
 
 /// Whether the values give a reason for a checkpoint that the WAL does not call for.
 fn has_file_work(Checkpoint { plan, view, .. }: &Checkpoint) -> bool {
-    plan.as_ref().is_some_and(|it| {
-        it.is_urgent || it.finds_garbage || !it.repaired.is_empty() || view.files().is_unfinished
-    })
+    plan.is_urgent || plan.finds_garbage || !plan.repaired.is_empty() || view.files().is_unfinished
 }
 
 impl Monitor for Checkpoints {
     fn input(&mut self, _: &Step<'_>, input: &Input) {
         if let Input::Checkpointed { index, result, .. } = input {
             self.unfinished.retain(|it| it != index);
-            self.excess_views = None;
+            (self.excess_views, self.has_failed) = (None, result.is_err());
             if let Ok(bytes) = result {
                 (self.index, self.file_bytes, self.durable) = (
                     self.index.max(*index),
@@ -79,15 +79,11 @@ impl Monitor for Checkpoints {
                 let index = checkpoint.index;
                 if !checkpoint.awaited {
                     let is_due = self.is_due(step)
-                        || self.unfinished.is_empty() && has_file_work(checkpoint);
+                        || self.unfinished.is_empty()
+                            && (self.has_failed || has_file_work(checkpoint));
                     ensure!(
                         is_due,
                         "its checkpoint at entry {index} is not due: {self:?}"
-                    );
-                    let is_allowed = step.published.cluster.version >= 4;
-                    ensure!(
-                        checkpoint.plan.is_some() == is_allowed,
-                        "its checkpoint has the format of another version"
                     );
                     (self.index, self.wal_bytes, self.excess_views) = (index, 0, Some(0));
                 }

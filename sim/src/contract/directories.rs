@@ -71,10 +71,7 @@ impl Monitor for PeerDirectories {
             Output::Directories(check) => {
                 let is_valid =
                     |(id, directory): (&u64, &u64)| *id != step.config.id && *directory != 0;
-                ensure!(
-                    step.config.version >= 3 && check.known.iter().all(is_valid),
-                    "it announces {check:?}"
-                );
+                ensure!(check.known.iter().all(is_valid), "it announces {check:?}");
                 self.announced = Arc::clone(check);
             }
             Output::Disk(DiskOp::Directories(directories)) => {
@@ -103,19 +100,11 @@ impl Monitor for PeerDirectories {
     }
 
     fn end_step(&mut self, step: &Step<'_>, _: &Member) -> Verdict {
-        if step.config.version < 3 {
-            return Ok(());
-        }
-        let (DirectoryCheck { known, is_required }, version) =
-            (&*self.announced, step.published.cluster.version);
+        let known = &self.announced.known;
         ensure!(
             *known == self.written,
             "it announces the directory ids {known:?}, but has written {:?}",
             self.written
-        );
-        ensure!(
-            *is_required == (version >= 3),
-            "is_required is {is_required} at cluster version {version}"
         );
         for id in self.named.iter().filter(|id| is_peer(step, **id)) {
             ensure!(
@@ -127,9 +116,7 @@ impl Monitor for PeerDirectories {
     }
 }
 
-/// Whether the member keeps a directory id for `id`. Older releases keep none.
+/// Whether the member keeps a directory id for `id`.
 fn is_peer(step: &Step<'_>, id: u64) -> bool {
-    step.config.version >= 3
-        && id != step.config.id
-        && step.published.members.iter().any(|it| it.id == id)
+    id != step.config.id && step.published.members.iter().any(|it| it.id == id)
 }

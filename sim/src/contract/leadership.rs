@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use metastore_core::member::{Input, Member, Output};
+use metastore_core::member::{Input, Member, Output, Report};
 use metastore_core::raft::MessageKind;
 
 use super::{Monitor, Step, Verdict};
@@ -48,8 +48,8 @@ impl Monitor for Leadership {
             ..
         } = *step;
         match output {
-            Output::Corrupt { .. } => self.is_corrupt = true,
-            Output::CorruptionCleared => self.is_corrupt = false,
+            Output::Report(Report::Corrupt { .. }) => self.is_corrupt = true,
+            Output::Report(Report::CorruptionCleared) => self.is_corrupt = false,
             Output::Publish(new) => {
                 if new.wal_stalled_for.is_some() {
                     self.exempt_term = new.term;

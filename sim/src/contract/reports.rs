@@ -3,8 +3,7 @@
 use std::time::Duration;
 
 use metastore_core::api::error::RequestError;
-use metastore_core::member::Input;
-use metastore_core::member::{Member, Output};
+use metastore_core::member::{Input, Member, Output, Report};
 use metastore_core::raft::disk_op::DiskReply;
 use metastore_core::state::published::Published;
 
@@ -31,7 +30,7 @@ impl Reports {
             (
                 raft,
                 it.reads_need_no_quorum,
-                it.wal_stalled_for,
+                (it.wal_stalled_for, it.trouble, it.has_dropped_out),
                 it.bytes_in_use,
             )
         };
@@ -111,18 +110,18 @@ impl Monitor for Reports {
                 );
                 self.has_published_attributes = true;
             }
-            Output::LearnerPromoted(id) => ensure!(
+            Output::Report(Report::LearnerPromoted(id)) => ensure!(
                 step.config.auto_promote_learners && member(*id).is_none_or(|it| !it.is_learner),
                 "it reports a promotion of m{id} that it has not made"
             ),
-            Output::Corrupt { by_majority, .. } => {
+            Output::Report(Report::Corrupt { by_majority, .. }) => {
                 let before = self.corruption.replace(*by_majority);
                 ensure!(
                     before < self.corruption,
                     "it reports twice that it is corrupt"
                 );
             }
-            Output::CorruptionCleared => {
+            Output::Report(Report::CorruptionCleared) => {
                 ensure!(
                     self.corruption.take() == Some(false),
                     "it withdraws a report of corruption that is final or was never made"

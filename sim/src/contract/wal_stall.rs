@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use metastore_core::api::error::RequestError;
 use metastore_core::api::request::ClientRequest;
-use metastore_core::member::{Input, Member, Output};
+use metastore_core::member::{Input, Member, Output, Report};
 use metastore_core::raft::MessageKind;
 use metastore_core::raft::disk_op::DiskOp;
 use metastore_core::storage::wal::Record;
@@ -19,12 +19,14 @@ pub(super) struct WalStall {
     /// The tokens of the proposals of this step that have no response, and whether they must be rejected.
     proposals: Vec<u64>,
     rejects: bool,
-    /// Until when it has another reason to hand over: a request, a lost value, or its corruption.
+    /// Until when it has another reason to hand over: a request, a lost value, its corruption, or other trouble.
     may_hand_over_until: Duration,
     /// The term and the time of its last handover because of its disk.
     handed_over: Option<(u64, Duration)>,
     /// The longest that a write has waited in this term.
     longest_wait: Duration,
+    /// When it last applied an entry.
+    applied_at: Duration,
 }
 
 struct Write {
@@ -52,7 +54,11 @@ impl WalStall {
         }: &Step<'_>,
     ) -> Verdict {
         let is_leaving = published.members.iter().all(|it| it.id != config.id);
+        // Apply may wait for the data disk.
+        let may_wait = published.committed > published.applied;
         if is_leaving
+            || published.trouble.is_some()
+            || may_wait && self.applied_at + config.election_timeout < *now
             || *now <= self.may_hand_over_until
             || self.handed_over.is_some_and(|it| it.0 == published.term)
         {
@@ -107,6 +113,9 @@ impl Monitor for WalStall {
     }
 
     fn output(&mut self, step: &Step<'_>, output: &Output) -> Verdict {
+        if matches!(output, Output::Publish(new) if new.applied != step.published.applied) {
+            self.applied_at = step.now;
+        }
         match output {
             Output::Disk(DiskOp::Write {
                 ticket,
@@ -120,12 +129,12 @@ impl Monitor for WalStall {
                     is_vote,
                 });
             }
-            Output::AwaitsValue { .. } => {
+            Output::Report(Report::AwaitsValue { .. }) => {
                 self.may_hand_over_until = self
                     .may_hand_over_until
                     .max(step.now + step.config.request_timeout)
             }
-            Output::Corrupt { .. } => self.may_hand_over_until = Duration::MAX,
+            Output::Report(Report::Corrupt { .. }) => self.may_hand_over_until = Duration::MAX,
             Output::Publish(new) if new.term != step.published.term => {
                 self.longest_wait = self.waited(step)
             }
@@ -136,7 +145,7 @@ impl Monitor for WalStall {
                 self.proposals.retain(|it| it != token);
                 let is_rejected = matches!(result, Err(RequestError::NotLeader { .. }));
                 ensure!(
-                    self.rejects || !is_rejected,
+                    self.rejects || step.published.has_dropped_out || !is_rejected,
                     "it turns a write away after its WAL has waited only {:?}",
                     self.waited(step)
                 );

@@ -9,12 +9,8 @@ use std::time::Duration;
 
 use metastore_core::api::command::Request;
 use metastore_core::api::request::ClientRequest;
-use metastore_core::config::AutoCompaction;
-use metastore_core::config::ValueConfig;
-use metastore_core::config::{MemberConfig, MemberLimits};
-use metastore_core::member::Output;
-use metastore_core::member::{Input, InputBatch};
-use metastore_core::member::{Member, Recovered};
+use metastore_core::config::{AutoCompaction, MemberConfig, MemberLimits, ValueConfig};
+use metastore_core::member::{Input, InputBatch, Member, Output, Recovered, Report, Stop};
 use metastore_core::raft::PeerMessage;
 use metastore_core::raft::disk_op::DiskOp;
 use metastore_core::storage::wal::Record;
@@ -322,7 +318,8 @@ impl Cluster {
                 let written = Call::Checkpointed(checkpoint.index);
                 self.at(ready + CHECKPOINT, Event::Arrives(id, written));
             }
-            Output::Removed | Output::Corrupt { .. } | Output::CorruptionCleared => {
+            Output::Stop(Stop::Removed)
+            | Output::Report(Report::Corrupt { .. } | Report::CorruptionCleared) => {
                 panic!("m{id} was removed or is corrupt")
             }
             _ => {}
@@ -396,7 +393,7 @@ fn inputs(node: &mut Node, calls: Vec<Call>, puts: &mut u64) -> Vec<Input> {
             }),
             Call::Peer(from, message) => batch.push(Input::Peer {
                 from,
-                directory: 0,
+                directory: from,
                 message,
             }),
             Call::Transfer(to) => batch.request(0, ClientRequest::TransferLeader(to)),
@@ -432,7 +429,7 @@ fn settings(id: u64, members: u64, seed: u64) -> MemberConfig {
     MemberConfig {
         id,
         version: metastore_core::state::cluster::VERSION,
-        directory_id: 0,
+        directory_id: id,
         attributes: None,
         initial_members: (1..=members).map(urls).collect(),
         known_members: BTreeMap::new(),

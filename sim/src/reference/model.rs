@@ -73,6 +73,7 @@ impl Model {
         {
             Rc::make_mut(&mut self.attributes).remove(&id);
             Rc::make_mut(&mut self.removed).insert(id);
+            self.cluster.absent.retain(|it| *it != id);
         }
         let members = membership.members.iter().map(|(id, peer)| MemberInfo {
             id: *id,
@@ -109,9 +110,6 @@ impl Model {
         }
         self.authorize(command.caller(), Access::Apply(request))
             .map_err(Error::of)?;
-        if self.cluster.version < 3 {
-            return Ok(());
-        }
         let space = self.space(self.limits());
         let Err(error) = space.check(command) else {
             return Ok(());
@@ -167,6 +165,11 @@ impl Model {
                 self.cluster.unchecked.retain(|id| *id != copy.member_id);
                 CommandResponse::MemberAnnounced
             }
+            Request::Absence(absence) => {
+                self.cluster.absent.clone_from(&absence.member_ids);
+                self.cluster.absent.retain(|id| !self.removed.contains(id));
+                CommandResponse::MemberAnnounced
+            }
             Request::CutOver(_) => unreachable!("only the target of a migration has this entry"),
             Request::NewHistory(_) => unreachable!("only a forced new cluster has this entry"),
         })
@@ -187,10 +190,7 @@ impl Model {
             granted_index: index,
             ttl_seconds: ttl,
             remaining_seconds: 0,
-            owner: self
-                .auth
-                .lease_owner(caller)
-                .filter(|_| self.cluster.version >= 3),
+            owner: self.auth.lease_owner(caller),
         };
         Rc::make_mut(&mut self.leases).insert(id, lease);
         let (header, error) = (self.header(), String::new());
@@ -231,9 +231,7 @@ impl Model {
     }
 
     fn end_alarms(&mut self) {
-        if self.cluster.version >= 3 {
-            self.cluster.alarms = self.space(self.limits()).alarms();
-        }
+        self.cluster.alarms = self.space(self.limits()).alarms();
     }
 
     /// A quota or rate limit of 0 is removed. At most 1,024 of each may remain.
@@ -261,17 +259,12 @@ impl Model {
         is_accepted
     }
 
-    fn publish(&mut self, mut new: MemberAttributes) -> Result<CommandResponse, MembershipError> {
+    fn publish(&mut self, new: MemberAttributes) -> Result<CommandResponse, MembershipError> {
         if self.removed.contains(&new.member_id) {
             return Err(MembershipError::NotFound);
         }
         match self.attributes.get(&new.member_id) {
-            // The member has not seen cluster version 3 yet, and left these fields out.
-            Some(old) if new.directory_id == 0 => {
-                (new.directory_id, new.backend_quota_bytes) =
-                    (old.directory_id, old.backend_quota_bytes);
-            }
-            Some(old) if ![0, new.directory_id].contains(&old.directory_id) => {
+            Some(old) if old.directory_id != new.directory_id => {
                 return Err(MembershipError::IdExists);
             }
             _ => {}

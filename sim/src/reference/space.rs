@@ -1,5 +1,7 @@
 //! A model of the quotas, the NOSPACE alarm and admission.
 
+use std::collections::BTreeSet;
+
 use metastore_core::api::alarm::Alarm;
 use metastore_core::api::command::{Command, MemberAttributes, Request};
 use metastore_core::api::error::{AuthError, PrefixFull, SpaceError};
@@ -27,27 +29,43 @@ pub(super) struct Space<'a> {
 }
 
 impl Model {
-    /// The smallest quotas among the members that are not learners.
+    /// The smallest backend quota of the members that are not learners, and the room that a quorum of the present ones has.
     pub(crate) fn limits(&self) -> Limits {
         let is_learner = |id| self.members.iter().any(|it| it.id == id && it.is_learner);
-        let smallest = |bytes: fn(&MemberAttributes) -> u64| {
-            let voters = self
-                .attributes
+        let voters = || {
+            self.attributes
                 .values()
-                .filter(|it| !is_learner(it.member_id) && bytes(it) > 0);
-            let (bytes, member) = voters.map(|it| (bytes(it), it.member_id)).min()?;
-            Some(Limit { member, bytes })
+                .filter(|it| !is_learner(it.member_id))
         };
+        let absent = &self.cluster.absent;
+        let present = || voters().filter(|it| !absent.contains(&it.member_id));
+        let quorum = (present().count() + absent.len()) / 2 + 1;
+        let spared = match self.cluster.version >= 8 {
+            true => present().count().saturating_sub(quorum),
+            false => 0,
+        };
+        let of_quorum = |bytes: fn(&MemberAttributes) -> u64| {
+            let quotas = BTreeSet::from_iter(present().map(|it| (bytes(it), it.member_id)));
+            quotas.into_iter().filter(|it| it.0 > 0).nth(spared)
+        };
+        let configured = voters().map(|it| (it.backend_quota_bytes, it.member_id));
+        let configured = configured.filter(|it| it.0 > 0).min();
+        let disk = of_quorum(|it| it.disk_quota_bytes);
+        let limit = |(bytes, member)| Limit { member, bytes };
         Limits {
-            backend: smallest(|it| it.backend_quota_bytes),
-            memory: smallest(|it| it.memory_quota_bytes),
+            backend: configured
+                .into_iter()
+                .chain(disk)
+                .min_by_key(|it| it.0)
+                .map(limit),
+            memory: of_quorum(|it| it.memory_quota_bytes).map(limit),
         }
     }
 
     pub(crate) fn usage(&self) -> Usage {
         let revisions = (self.kv.revision() - self.kv.compact_revision().max(1)).unsigned_abs();
         let (sizes, leases) = (&self.sizes, self.leases.len() as u64);
-        let (overhead, evicts) = (sizes.indexes + 64 * revisions, self.cluster.version >= 4);
+        let (overhead, evicts) = (sizes.indexes + 64 * revisions, self.cluster.version > 0);
         let keys = if evicts {
             sizes.records - sizes.evictable + overhead - (overhead / 2).min(sizes.evictable / 48)
         } else {
@@ -56,7 +74,6 @@ impl Model {
         Usage {
             bytes: sizes.records + 64 * leases,
             memory_bytes: keys + 256 * leases,
-            evicts,
         }
     }
 
@@ -65,8 +82,8 @@ impl Model {
     }
 
     /// Compares the verdicts on a command in a store that has this state, but is filled to the edge of a quota. Runs
-    /// reach neither quotas of real sizes nor the exact byte at which a rule begins to apply. They also skip the
-    /// oldest cluster versions.
+    /// reach neither quotas of real sizes nor the exact byte at which a rule begins to apply. They also hardly meet
+    /// the cluster version 0.
     pub(crate) fn check_edge(
         &self,
         published: &Published,
@@ -74,7 +91,7 @@ impl Model {
         rng: &mut Rng,
     ) -> Result<(), String> {
         let mut cluster = published.cluster.clone();
-        cluster.version = [0, 1, 2][rng.index(3)];
+        cluster.version = [0, 6][rng.index(2)];
         let is_known = cluster.version >= version_needed(command.request());
         same(
             &format!("version {} supports it", cluster.version),
@@ -153,7 +170,6 @@ impl Model {
                             ),
                         )
                     }
-                    // Below cluster version 3, each member admits by its own backend quota.
                     _ => return Ok(self.space(published.limits).admit(command, allowed, limits)),
                 }
             }
@@ -268,7 +284,7 @@ impl Space<'_> {
 
     /// The alarm that a rejected entry raises. It lasts until the store has shrunk by 5%.
     pub(super) fn alarm_after(&self, command: &Command, error: &SpaceError) -> Option<Alarm> {
-        let is_first = self.model.cluster.version >= 3 && self.nospace_alarms().is_empty();
+        let is_first = self.nospace_alarms().is_empty();
         (is_first && [SpaceError::Backend, SpaceError::Memory].contains(error)).then_some(())?;
         let refused_bytes = self.charge(command.request(), b"");
         let full = self
@@ -416,8 +432,7 @@ impl Space<'_> {
 /// The lowest cluster version at which all members know a request.
 fn version_needed(request: &Request) -> u32 {
     match request {
-        Request::Auth(_) | Request::Login(_) | Request::Alarm(_) => 1,
-        Request::Quotas(_) => 2,
+        Request::Auth(_) | Request::Login(_) | Request::Alarm(_) | Request::Quotas(_) => 6,
         _ => 0,
     }
 }

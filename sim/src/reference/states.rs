@@ -203,6 +203,8 @@ impl Reference {
             has_yielded: _,
             wal_stalled_for: _,
             members: _,
+            trouble: _,
+            has_dropped_out: _,
         } = published;
         let Some(super::Step { state, model, .. }) = self.step(*applied).filter(|_| *applied > 0)
         else {
@@ -228,11 +230,7 @@ impl Reference {
         if auth.is_enabled() {
             same("leases", leases, &state.leases)?;
         }
-        // Below cluster version 3, the backend quota is the member's own.
-        match cluster.version >= 3 {
-            true => same("limits", limits, &state.limits)?,
-            false => same("limits.memory", &limits.memory, &state.limits.memory)?,
-        }
+        same("limits", limits, &state.limits)?;
         if let Some(last) = compactions.last() {
             same(
                 "the last compaction",

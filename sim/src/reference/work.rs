@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use metastore_core::api::command::Request;
 use metastore_model::{Model, in_range};
-use metastore_proto::etcdserverpb::compare::TargetUnion;
+use metastore_proto::etcdserverpb::compare::{CompareTarget, TargetUnion};
 use metastore_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use metastore_proto::etcdserverpb::request_op::Request as Op;
 use metastore_proto::etcdserverpb::{
@@ -63,7 +63,8 @@ fn choose<'a>(model: &Model, request: &'a TxnRequest, chosen: &mut Vec<&'a Op>) 
     let succeeded = request.compare.iter().all(|compare| {
         let mut records = newest_records(model, &compare.key, &compare.range_end).into_values();
         records.all(|kv| {
-            cost += SCAN + compared_bytes(compare).min(kv.value.len() as u64) / BYTES_PER_UNIT;
+            let bytes = compared_bytes(compare).min(kv.value.len() as u64);
+            cost += SCAN + bytes.max(read_bytes(compare, kv)) / BYTES_PER_UNIT;
             kv.version == 0
                 || holds(Compare {
                     key: kv.key.clone(),
@@ -114,8 +115,18 @@ fn operation(model: &Model, operation: &Op) -> Option<u64> {
 }
 
 fn compare(model: &Model, compare: &Compare) -> u64 {
-    scanned(model, &compare.key, &compare.range_end)
+    let records = newest_records(model, &compare.key, &compare.range_end).into_values();
+    let read: u64 = records
+        .map(|it| read_bytes(compare, it) / BYTES_PER_UNIT)
+        .sum();
+    read + scanned(model, &compare.key, &compare.range_end)
         * (SCAN + compared_bytes(compare) / BYTES_PER_UNIT)
+}
+
+/// A value that may be in a file is read in full.
+fn read_bytes(compare: &Compare, kv: &KeyValue) -> u64 {
+    let is_read = compare.target == CompareTarget::Value as i32 && kv.value.len() > 256;
+    if is_read { kv.value.len() as u64 } else { 0 }
 }
 
 fn compared_bytes(compare: &Compare) -> u64 {

@@ -29,7 +29,7 @@ macro_rules! number {
 }
 
 /// All parameters. Those whose reduction simplifies a run most come first.
-pub(crate) const ALL: [Parameter; 57] = [
+pub(crate) const ALL: [Parameter; 58] = [
     Parameter {
         name: "fault_phase",
         min: Some(500),
@@ -75,6 +75,7 @@ pub(crate) const ALL: [Parameter; 57] = [
     number!(drills, Some(0)),
     number!(corrupt_members, Some(0)),
     number!(wiped_members, Some(0)),
+    number!(machine_faults, Some(0)),
     number!(managed_changes, Some(0)),
     number!(careless_mistakes, None),
     number!(clock_rate_ppm_max, Some(0)),

@@ -10,14 +10,16 @@ use std::time::Duration;
 use madsim::Config;
 use madsim::runtime::{Handle, Runtime};
 use madsim::time::sleep;
+use metastore_core::api::command::Request;
 
-use super::{constants, final_phase, hung_disk, majority, overload, panics, rounds};
+use super::{constants, panics, rounds};
 use crate::clients::client::Client;
 use crate::cluster::channel::Channel;
 use crate::cluster::disk::restarts;
 use crate::cluster::driver::{Call, StateSummary};
 use crate::cluster::watch_streams::PROGRESS_MIN;
 use crate::cluster::{Cluster, PendingRequest};
+use crate::drills::{final_phase, hung_disk, majority, overload};
 use crate::runner::recovery::{check_removed_are_told, repair_membership};
 use crate::runner::rng::Rng;
 use crate::runner::sometimes::{self, COVERED, Situation};
@@ -169,7 +171,7 @@ async fn begin(cluster: Rc<Cluster>) -> Verdict {
 
 async fn run_rounds(cluster: Rc<Cluster>) -> Verdict {
     if cluster.world.careless_mistakes > 0 {
-        return super::careless::run(&cluster);
+        return crate::careless::run(&cluster);
     }
     let mut rng = Rng::new(cluster.world.seed, "restarts of a disk");
     if let Err(details) = restarts::run(cluster.world.disk_restarts, &mut rng) {
@@ -303,6 +305,7 @@ async fn liveness(cluster: &Rc<Cluster>) -> Result<(), Failure> {
         .tell(None, Kind::Phase, format_args!("the recovery phase begins"));
     cluster.faults_enabled.set(false);
     crate::cluster::values::undo_rot(cluster);
+    crate::cluster::machine::mend_all(cluster);
     cluster.network.borrow_mut().stop_losses();
     // The tasks of the scheduled faults notice.
     sleep(Duration::from_millis(100)).await;
@@ -355,20 +358,42 @@ async fn liveness(cluster: &Rc<Cluster>) -> Result<(), Failure> {
     }
     sleep(Duration::from_millis(cluster.world.down_ms_max) + SETTLE).await;
     let after = agreement(cluster).await?;
-    let found = |it: &StateSummary| (it.revision, it.state_hash);
-    if found(&after) != found(&before) {
-        let details = format!("after the restart {after:?}, before it {before:?}");
-        return Err(Failure::new("replay", details));
-    }
+    is_replayed(cluster, before, after)?;
     let last = cluster.failures.recv_until(Some(now())).await;
     last.map_or(Ok(()), Err)
+}
+
+/// Compares the states before and after a restart of all members. A leader may record that one of them returns late, which
+/// changes the hash of the state but not that of the keys.
+fn is_replayed(
+    cluster: &Cluster,
+    before: StateSummary,
+    after: StateSummary,
+) -> Result<(), Failure> {
+    let reference = cluster.reference.borrow();
+    let mut commands = (before.applied + 1..=after.applied).filter_map(|it| reference.command(it));
+    let has_absence = commands.any(|it| matches!(it.0.request(), Request::Absence(_)));
+    let found = |it: StateSummary| {
+        (
+            it.revision,
+            it.api_hash,
+            (!has_absence).then_some(it.state_hash),
+        )
+    };
+    match found(after) == found(before) {
+        true => Ok(()),
+        false => Err(Failure::new(
+            "replay",
+            format!("after the restart {after:?}, before it {before:?}"),
+        )),
+    }
 }
 
 /// The recovered cluster gets too many writes, then a disk that hangs, then cut links in two ways.
 async fn serves_under_stress(cluster: &Rc<Cluster>) -> Result<(), Failure> {
     overload::is_answered(cluster).await?;
     hung_disk::others_serve(cluster).await?;
-    super::truncated_write::run(cluster).await;
+    crate::drills::truncated_write::run(cluster).await;
     majority::serves(cluster).await
 }
 
@@ -470,7 +495,7 @@ async fn no_leases_listed(cluster: &Rc<Cluster>) -> Result<(), Failure> {
 }
 
 /// Waits until all members have the same state and the same leader.
-pub(super) async fn agreement(cluster: &Rc<Cluster>) -> Result<StateSummary, Failure> {
+pub(crate) async fn agreement(cluster: &Rc<Cluster>) -> Result<StateSummary, Failure> {
     let mut seen = Vec::new();
     let mut tries = 0;
     cluster.network.borrow_mut().furthest_chunks.clear();
@@ -530,7 +555,7 @@ fn first_failure_or(cluster: &Cluster, failure: Failure) -> Failure {
 }
 
 /// The members of the newest membership.
-pub(super) fn members(cluster: &Cluster) -> Vec<u64> {
+pub(crate) fn members(cluster: &Cluster) -> Vec<u64> {
     let checkers = cluster.checkers.borrow();
     let newest = checkers.memberships.newest();
     newest.map_or(Vec::new(), |now| now.members.keys().copied().collect())

@@ -45,6 +45,7 @@ situations! {
     WalStalled = "a write of the log waited for half an election timeout",
     HandedOverStalled = "a leader handed over while its log was stalled",
     RefusedWhileStalled = "a member with a stalled log refused a request",
+    DroppedOut = "a member dropped out because of its disks or its memory",
     ForcedNewCluster = "a new cluster was forced on a copy of a disk",
     ForcedUncommitted = "a forced cluster took over entries that were not known to be committed",
     StartedFromRestore = "a cluster was started from a restore",

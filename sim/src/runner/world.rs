@@ -139,6 +139,8 @@ pub(crate) struct World {
     pub(crate) corrupt_members: u64,
     /// If not 0, one member loses its disk in the final phase.
     pub(crate) wiped_members: u64,
+    /// If not 0, the disks and the memory of single members have faults, and the final phase has so many drills with them.
+    pub(crate) machine_faults: u64,
     /// The number of changes that a second cluster, in the state `auto`, goes through in the final phase.
     pub(crate) managed_changes: u64,
     /// If not 0, the run consists only of a careless operator who makes this many mistakes. It is never drawn.
@@ -346,6 +348,7 @@ impl World {
         self.network_seed =
             last.between(1, 1_000_000) * u64::from(self.message_ms_max == 1 && last.permille(600));
         self.wiped_members = Rng::new(self.seed, "wipes").permille(200).into();
+        self.machine_faults = 2 * u64::from(Rng::new(self.seed, "machines").permille(250));
         self.managed_changes = 4 * u64::from(Rng::new(self.seed, "managed").permille(150));
         let scheduled = self.schedule.last().map_or(0, |fault| fault.number);
         let scheduled = scheduled.max(SCHEDULED_MAX);
@@ -502,7 +505,7 @@ mod tests {
             stall_permille sync_ms_max crash_permille start_crash_permille down_ms_max message_ms_max
             loss_permille duplicate_permille silent_loss connections disk_restarts segment_bytes checkpoint_wal_bytes snapshot_entries
             catch_up_entries clock_rate_ppm_max targeted_fault_permille fragment_bytes size_seed constants_seed election_ms hung_disk_ms coincidence_permille backup_clients flight_recorder
-            other_quota_permille older_release_permille measures_costs drills corrupt_members wiped_members managed_changes careless_mistakes auto_promote_learners;
+            other_quota_permille older_release_permille measures_costs drills corrupt_members wiped_members machine_faults managed_changes careless_mistakes auto_promote_learners;
             beside seed coverage schedule omitted duration without fixed counts latency_max handovers_max
         );
         let mut known: Vec<&str> = parameters::ALL

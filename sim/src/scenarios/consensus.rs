@@ -239,6 +239,76 @@ pub(super) const SCENARIOS: &[Scenario] = &[
                 + some.count(Situation::ReadIndexRefused)
         },
     },
+    Scenario {
+        name: "a_deposed_leader_repeats_a_proposal_once",
+        bug: "A deposed leader learned from its log and from raft that a proposal was not appended, and repeated it twice.",
+        etcd_issues: &[],
+        seeds: 222..=222,
+        options: Options::default,
+        // The smallest world in which the bug was seen.
+        shape: |world| {
+            world.fault_phase = Duration::from_millis(1481);
+            world.membership_clients = 1;
+            world.auto_promote_learners = 0;
+            world.watch_clients = 1;
+            world.lock_clients = 3;
+            world.sticky_read_clients = 0;
+            world.general_clients = 0;
+            world.retention_ms = 0;
+            world.watch_resume_clients = 0;
+            world.lease_clients = 0;
+            world.transfer_clients = 2;
+            world.key_clients = 0;
+            world.crash_permille = 0;
+            world.start_crash_permille = 197;
+            world.loss_permille = 0;
+            world.silent_loss = false;
+            world.duplicate_permille = 0;
+            world.connections = 0;
+            world.disk_restarts = 0;
+            world.stall_permille = 0;
+            world.mixed_txn_permille = 0;
+            world.read_txn_permille = 0;
+            world.targeted_fault_permille = 88;
+            world.hung_disk_ms = 0;
+            world.coincidence_permille = 0;
+            world.backup_clients = 0;
+            world.flight_recorder = 0;
+            world.other_quota_permille = 0;
+            world.older_release_permille = 0;
+            world.measures_costs = 0;
+            world.drills = 0;
+            world.corrupt_members = 0;
+            world.wiped_members = 0;
+            world.machine_faults = 1;
+            world.managed_changes = 0;
+            world.careless_mistakes = 0;
+            world.clock_rate_ppm_max = 0;
+            world.quota_bytes = None;
+            world.members = 5;
+            world.keys = 1;
+            world.sync_ms_max = 1;
+            world.message_ms_max = 1;
+            world.down_ms_max = 494;
+            world.pause_ms_max = 20;
+            world.segment_bytes = 2048;
+            world.checkpoint_wal_bytes = 16_384;
+            world.snapshot_entries = 20;
+            world.catch_up_entries = 5;
+            world.lease_storm_size = 0;
+            world.values_seed = 0;
+            world.network_seed = 0;
+            world.size_seed = 0;
+            world.constants_seed = 0;
+            world.election_ms = 500;
+            world.slow_permille = 0;
+            world.compaction_back_max = 50;
+            world.fragment_bytes = 64;
+            world.skips_reference = 0;
+            world.schedule.clear();
+        },
+        coverage: |cluster| cluster.sometimes.count(Situation::SuspendedLeader),
+    },
 ];
 
 /// Members are added and removed all the time, and crash for a moment.

@@ -67,6 +67,7 @@ fn a_leader_whose_followers_return_before_an_election_stays() {
     assert_eq!(cluster.answers.get(&1), None);
     // The links return just before a heartbeat. Otherwise it would race with the followers' next campaigns.
     let heartbeat = cluster.members[&leader]
+        .cluster
         .check_quorum
         .deadline()
         .expect("it leads");

@@ -232,14 +232,14 @@ fn a_member_that_restarts_with_another_history_is_found_without_new_writes() {
 }
 
 impl Cluster {
-    /// Three members whose cluster has this version.
-    fn at_version(version: u32) -> (Self, u64) {
+    /// Three members, of which the leader has published its attributes.
+    fn with_attributes() -> (Self, u64) {
         let mut cluster = Cluster::new(3);
         cluster.pass(Duration::from_secs(5));
         let leader = cluster.leader().expect("a leader");
         let attributes = MemberAttributes {
             member_id: leader,
-            version,
+            version: crate::state::cluster::OLDEST_VERSION,
             ..MemberAttributes::default()
         };
         let (token, command) = (1, Request::Publish(attributes).into());
@@ -265,7 +265,7 @@ impl Cluster {
 }
 
 #[test]
-fn auth_quotas_alarms_and_attributes_are_compared_from_cluster_version_3_on() {
+fn auth_quotas_alarms_and_attributes_are_compared() {
     let changes: [fn(&mut StateView); 5] = [
         |it| {
             let add = AuthChange::RoleAdd("r".into());
@@ -279,20 +279,17 @@ fn auth_quotas_alarms_and_attributes_are_compared_from_cluster_version_3_on() {
         |it| it.members.values_mut().for_each(|it| it.name.push('x')),
     ];
     for (number, change) in changes.into_iter().enumerate() {
-        for version in [2, 3] {
-            let (mut cluster, leader) = Cluster::at_version(version);
-            let wrong = a_follower(&cluster, leader);
-            cluster.damage(wrong, change);
-            cluster.pass(Duration::from_secs(12));
-            let expected = Vec::from_iter((version == 3).then_some(wrong));
-            assert_eq!(cluster.corrupt, expected, "change {number}");
-        }
+        let (mut cluster, leader) = Cluster::with_attributes();
+        let wrong = a_follower(&cluster, leader);
+        cluster.damage(wrong, change);
+        cluster.pass(Duration::from_secs(12));
+        assert_eq!(cluster.corrupt, [wrong], "change {number}");
     }
 }
 
 /// One follower is so far behind that it needs a snapshot. Returns the leader, that follower and the other one.
 fn with_lagging_follower() -> (Cluster, [u64; 3]) {
-    let (mut cluster, leader) = Cluster::at_version(3);
+    let (mut cluster, leader) = Cluster::with_attributes();
     let lagging = a_follower(&cluster, leader);
     cluster.cut_off = vec![lagging];
     cluster.write_in_batches(leader, 1_000..2_000);
@@ -425,5 +422,10 @@ fn outvote_while_one_lags(pick: impl Fn(u64, u64) -> u64) {
     assert!(!cluster.snapshots.is_empty());
     let [one, other] = [followers[2], lagging].map(|id| cluster.members[&id].state_hash());
     assert_eq!(one, other);
-    assert!(cluster.members[&wrong].corruption_check.is_confirmed());
+    assert!(
+        cluster.members[&wrong]
+            .cluster
+            .corruption_check
+            .is_confirmed()
+    );
 }

@@ -195,7 +195,10 @@ fn a_change_without_a_response_times_out() {
     cluster.pass(Duration::from_millis(200));
     assert_eq!(cluster.membership_answers[&1], Err(RequestError::TimedOut));
     let member = &cluster.members[&follower];
-    assert_eq!(member.membership_changes.deadline(&member.cx), None);
+    assert_eq!(
+        member.requests.membership_changes.deadline(&member.cx),
+        None
+    );
 }
 
 #[test]
@@ -277,5 +280,8 @@ fn a_member_without_a_log_cannot_list_the_remaining_members() {
     };
     let joiner = Member::new(joiner, Recovered::default(), Duration::ZERO);
     let joiner = joiner.expect("nothing to recover");
-    assert_eq!(membership_change::remaining_members(&joiner.cx, 7), None);
+    assert_eq!(
+        requests::membership_change::remaining_members(&joiner.cx, 7),
+        None
+    );
 }

@@ -119,7 +119,9 @@ fn a_checkpoint_in_the_middle_of_a_large_delete_is_of_the_state_before_it() {
     cluster.delete_all(leader, 1000);
     cluster.pass(5 * PAUSE);
     let machine_data = cluster.members[&leader].cx.state_machine.borrow();
-    let checkpoint = machine_data.checkpoint().expect("entries were applied");
+    let checkpoint = machine_data
+        .checkpoint(crate::config::ValueConfig::with_budget(0).plan())
+        .expect("entries were applied");
     assert!(machine_data.is_deleting);
     assert_eq!(checkpoint.view.revision(), KEYS + 1);
     assert_eq!(

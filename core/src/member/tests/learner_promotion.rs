@@ -32,7 +32,10 @@ fn a_learner_is_promoted_once_it_has_started() {
     cluster.pass(SECONDS);
     assert!(learners(&cluster).is_empty());
     assert_eq!(cluster.promoted, [2]);
-    assert_eq!(cluster.members[&1].learner_promotion.deadline(), None);
+    assert_eq!(
+        cluster.members[&1].cluster.learner_promotion.deadline(),
+        None
+    );
 }
 
 #[test]

@@ -36,7 +36,11 @@ impl Cluster {
     /// The value of the key when everything has settled. By then no member may remember any call.
     fn final_value(&mut self) -> Option<String> {
         self.pass(15 * SECOND);
-        assert!(self.members.values().all(|it| it.lock_keys.is_idle()));
+        assert!(
+            self.members
+                .values()
+                .all(|it| it.requests.lock_keys.is_idle())
+        );
         let range = RangeRequest {
             key: b"n/0".to_vec(),
             ..RangeRequest::default()

@@ -123,7 +123,7 @@ fn members_continue_after_a_forced_new_cluster_has_removed_them() {
     cluster.cut_off = vec![alone];
     for id in (1..=3).filter(|id| *id != alone) {
         let member = cluster.members.get_mut(&id).expect("it runs");
-        let discovery = &mut member.member_discovery;
+        let discovery = &mut member.cluster.member_discovery;
         discovery.handle_reply(&member.cx, alone, &Reply::Removed);
     }
     cluster.pass(Duration::from_secs(3));

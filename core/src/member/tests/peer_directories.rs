@@ -7,16 +7,14 @@ use crate::state::cluster::VERSION;
 
 const SETTLE: Duration = Duration::from_secs(10);
 
-/// A member of three with this data directory, of a release that knows this cluster version.
-fn with_directory(id: u64, directory_id: u64, version: u32) -> MemberConfig {
-    let directory_id = if version >= 3 { directory_id } else { 0 };
+/// A member of three with this data directory.
+fn with_directory(id: u64, directory_id: u64) -> MemberConfig {
     MemberConfig {
-        version,
         directory_id,
         attributes: Some(MemberAttributes {
             member_id: id,
             name: format!("m{id}"),
-            version,
+            version: VERSION,
             directory_id,
             ..MemberAttributes::default()
         }),
@@ -27,12 +25,12 @@ fn with_directory(id: u64, directory_id: u64, version: u32) -> MemberConfig {
 impl Cluster {
     /// Starts a member on the directory `10 * id`.
     fn start_on_own_directory(&mut self, id: u64) {
-        self.start_with(with_directory(id, 10 * id, VERSION));
+        self.start_with(with_directory(id, 10 * id));
     }
 
     fn start_wiped(&mut self, id: u64) {
         self.disks.remove(&id);
-        self.start_with(with_directory(id, 10 * id + 1, VERSION));
+        self.start_with(with_directory(id, 10 * id + 1));
     }
 
     fn with_directories(ids: &[u64]) -> Self {
@@ -200,7 +198,7 @@ fn a_wiped_member_that_catches_up_finds_its_old_directory_in_the_log() {
     // Members that check nothing let it in.
     for id in [1, 3] {
         let directory_id = 10 * id;
-        let config = with_directory(id, directory_id, VERSION);
+        let config = with_directory(id, directory_id);
         cluster.start_with(MemberConfig {
             version: 2,
             ..config
@@ -217,28 +215,6 @@ fn a_wiped_member_that_catches_up_finds_its_old_directory_in_the_log() {
 }
 
 #[test]
-fn an_older_release_is_accepted_until_the_cluster_version_rises() {
-    let mut cluster = Cluster::new(0);
-    (1..=3).for_each(|id| cluster.start_with(with_directory(id, 0, 2)));
-    cluster.pass(SETTLE);
-    let restart = |cluster: &mut Cluster, id: u64, version, token| {
-        cluster.start_with(with_directory(id, 10 * id, version));
-        cluster.pass(SETTLE);
-        cluster.put(id, token, "k");
-        cluster.pass(SETTLE);
-        let is_served = matches!(cluster.answers.get(&token), Some(Ok(_)));
-        (is_served, cluster.members[&1].published().cluster.version)
-    };
-    assert_eq!(restart(&mut cluster, 1, 3, 1), (true, 2));
-    assert_eq!(restart(&mut cluster, 2, 3, 2), (true, 2));
-    assert_eq!(restart(&mut cluster, 2, 2, 3), (true, 2));
-    assert_eq!(restart(&mut cluster, 2, 3, 4), (true, 2));
-    assert_eq!(restart(&mut cluster, 3, 3, 5), (true, 3));
-    cluster.disks.remove(&3);
-    assert_eq!(restart(&mut cluster, 3, 2, 6), (false, 3));
-}
-
-#[test]
 fn the_directory_of_a_removed_member_is_forgotten() {
     let mut cluster = Cluster::with_directories(&[1, 2, 3]);
     cluster.change(1, 1, MembershipChange::Remove { id: 3 });
@@ -252,7 +228,7 @@ fn a_forced_new_cluster_takes_the_directory_that_its_survivor_has_now() {
     let history = cluster.members[&1].published().cluster.history_id;
     cluster.members.clear();
     cluster.disks.get_mut(&1).expect("a disk").force(1);
-    cluster.start_with(with_directory(1, 11, VERSION));
+    cluster.start_with(with_directory(1, 11));
     cluster.pass(SETTLE);
     let state = cluster.members[&1].state_view();
     assert!(history != 7 && state.cluster.history_id == 7);
@@ -262,7 +238,7 @@ fn a_forced_new_cluster_takes_the_directory_that_its_survivor_has_now() {
     cluster.add(1, 4, true);
     cluster.start_with(MemberConfig {
         initial_members: BTreeMap::new(),
-        ..with_directory(4, 40, VERSION)
+        ..with_directory(4, 40)
     });
     cluster.pass(SETTLE);
     assert_eq!(cluster.disks[&4].directories, Directories::from([(1, 11)]));

@@ -435,6 +435,7 @@ fn a_proposal_is_appended_only_in_the_term_of_its_request() {
     let term = member.published().term - 1;
     let command: Command = Request::Put(PutRequest::default()).into();
     member
+        .requests
         .proposals
         .accept(&member.cx, follower, 1, term, (7, command));
     member.handle(now, Input::Tick);

@@ -257,7 +257,7 @@ fn a_voter_does_not_respond_to_the_quorum_check_of_an_earlier_term() {
             now,
             Input::Peer {
                 from: first,
-                directory: 0,
+                directory: first,
                 message: message.clone(),
             },
         );

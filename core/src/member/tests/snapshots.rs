@@ -120,12 +120,22 @@ fn an_interrupted_transfer_leaves_nothing_behind_and_the_next_one_succeeds() {
     cluster.pass(Duration::from_secs(1));
     cluster.deliver_chunk();
     cluster.deliver_chunk();
-    assert!(cluster.members[&behind].snapshot_install.is_receiving());
+    assert!(
+        cluster.members[&behind]
+            .storage
+            .snapshot_install
+            .is_receiving()
+    );
     let before = cluster.members[&behind].state_hash();
     cluster.cut_off = vec![behind];
     cluster.waiting_chunks.clear();
     cluster.pass(Duration::from_secs(40));
-    assert!(!cluster.members[&behind].snapshot_install.is_receiving());
+    assert!(
+        !cluster.members[&behind]
+            .storage
+            .snapshot_install
+            .is_receiving()
+    );
     assert_eq!(cluster.members[&behind].state_hash(), before);
     cluster.slow = false;
     cluster.waiting_chunks.clear();

@@ -156,7 +156,7 @@ fn a_removal_by_release_0_2_0_is_believed_only_if_it_cannot_be_a_force() {
         assert_eq!(
             outputs
                 .iter()
-                .any(|it| matches!(it, Output::Retired { .. })),
+                .any(|it| matches!(it, Output::Stop(Stop::Retired { .. }))),
             retires
         );
     }

@@ -8,7 +8,7 @@ use metastore_proto::etcdserverpb::compare::{CompareResult, CompareTarget, Targe
 use crate::api::error::KvError;
 use crate::api::key::KeyRange;
 use crate::mvcc::work::Work;
-use crate::mvcc::{Record, View};
+use crate::mvcc::{INLINE_BYTES_MAX, Record, View};
 
 /// Whether the condition is true for every existing key in its range. If there is none, all numbers compare as 0.
 ///
@@ -17,7 +17,7 @@ use crate::mvcc::{Record, View};
 pub(super) fn holds(view: &View, compare: &Compare, work: &mut Work) -> Result<bool, KvError> {
     let mut exists = false;
     for record in view.newest_retained(KeyRange::new(&compare.key, &compare.range_end)) {
-        work.add(scan_cost(record, compare))?;
+        work.add(scan_cost(record, compare, work.counts_whole_values))?;
         if record.is_tombstone() {
             continue;
         }
@@ -35,9 +35,12 @@ pub(super) fn holds(view: &View, compare: &Compare, work: &mut Work) -> Result<b
     Ok(exists || zeros_hold())
 }
 
-/// The cost of comparing one key.
-fn scan_cost(record: &Record, compare: &Compare) -> u64 {
+/// The cost of comparing one key. A value that some member may have evicted is read in full, because of its checksum.
+fn scan_cost(record: &Record, compare: &Compare, counts_whole_values: bool) -> u64 {
+    let is_read =
+        compare.target == CompareTarget::Value as i32 && record.value_len() > INLINE_BYTES_MAX;
     let bytes = match &compare.target_union {
+        _ if is_read && counts_whole_values => record.value_len(),
         Some(TargetUnion::Value(given)) => record.value_len().min(given.len()),
         _ => 0,
     };

@@ -4,7 +4,7 @@ use metastore_proto::etcdserverpb::PutRequest;
 
 use super::*;
 use crate::api::command::{Command, Request};
-use crate::raft::state_machine::checkpoint_from;
+use crate::raft::state_machine::describe;
 use crate::raft::types::SnapshotMeta;
 use crate::state::State;
 use crate::storage::checkpoint::Encoder;
@@ -28,9 +28,9 @@ fn state() -> State {
 
 /// The chunks of this state as the leader of this term sends them.
 fn chunks(state: &State, term: u64, transfer: u64) -> Vec<Chunk> {
-    let checkpoint = checkpoint_from(&SnapshotMeta::default(), state.view(), 0);
-    let about = checkpoint.description.encode();
-    let frames: Vec<Vec<u8>> = Encoder::new(checkpoint.view, &about).collect();
+    let (view, description) = describe(&SnapshotMeta::default(), state.view());
+    let about = description.encode();
+    let frames: Vec<Vec<u8>> = Encoder::new(view, &about).collect();
     let count = frames.len();
     let vote = Vote::new_committed(term, 1);
     let chunk = |(number, frame): (usize, Vec<u8>)| Chunk {

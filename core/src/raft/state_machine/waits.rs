@@ -14,19 +14,24 @@ use super::{StateMachine, StateMachineData};
 use crate::api::command::Request;
 use crate::api::error::NoResponse;
 use crate::mvcc::Record;
-use crate::mvcc::file_set::take_batch;
-use crate::mvcc::missing_values::{MissingValues, Purpose};
+use crate::mvcc::values::file_set::take_batch;
+use crate::mvcc::values::missing_values::{MissingValues, Purpose};
 use crate::raft::types::{Entry, Snapshot, TypeConfig};
 use crate::raft::values;
 
-/// The values of a response that are loaded under any memory limit, in bytes.
+/// The records that a response may have under any memory limit, in bytes.
 const RESPONSE_BYTES_MIN: u64 = 8 << 20;
+
+/// The heartbeat intervals for which a response waits for damaged values.
+const RESPONSE_REPAIR_WAITS: u32 = 10;
 
 /// Why apply does not go on.
 #[derive(Default)]
 pub(crate) struct ApplyWaits {
     /// Lets the entry that waits for memory proceed.
     memory: Option<OneshotSenderOf<TypeConfig, ()>>,
+    /// Counts the starts and the ends of loads, so it is odd during one.
+    loads: u64,
     /// The record whose damaged value the next entry needs.
     pub(crate) damaged: Option<Record>,
     /// The durable snapshot up to which entries are skipped.
@@ -47,6 +52,26 @@ impl ApplyWaits {
 }
 
 impl StateMachineData {
+    /// The memory that this member has for the state, in bytes.
+    pub(super) fn memory_bytes_max(&self) -> u64 {
+        match self.memory.quota_bytes {
+            0 => u64::MAX,
+            bytes => bytes,
+        }
+    }
+
+    /// A response is copied twice on its way.
+    fn response_bytes_max(&self) -> u64 {
+        (self.memory_bytes_max() / 3).max(RESPONSE_BYTES_MIN)
+    }
+
+    /// Identifies the wait of apply for a checkpoint or for values, if there is one.
+    pub(crate) fn disk_wait(&self) -> Option<(u64, u64)> {
+        let waits = &self.waits;
+        (waits.lacks_memory() || waits.loads % 2 == 1)
+            .then(|| (self.applied().unwrap_or(0), waits.loads))
+    }
+
     /// Offers a durable snapshot, which is taken if apply is stuck at an entry that it covers.
     pub(crate) fn offer(&mut self, snapshot: &Snapshot) {
         if self.waits.damaged.is_some() && self.last_applied < snapshot.meta.last_log_id {
@@ -72,13 +97,17 @@ impl StateMachine {
     /// False for a store that fits into memory.
     pub(super) fn may_wait(&self) -> bool {
         let data = self.data.borrow();
-        data.state.kv().view.has_evicted || self.values.is_exceeded_by(data.state.kv())
+        let kv = data.state.kv();
+        kv.view.has_evicted
+            || kv.bytes_in_use() > data.response_bytes_max()
+            || data.memory.is_exceeded_by(kv)
     }
 
     /// Holds back an entry that may add values while there are too many in memory. The member decides when it goes on.
     pub(super) async fn await_memory(&self, entry: &Entry) {
         let adds = matches!(&entry.payload, EntryPayload::Normal(it) if matches!(it.request(), Request::Put(_) | Request::Txn(_)));
-        if adds && self.values.is_exceeded_by(self.data.borrow().state.kv()) {
+        let is_full = |data: &StateMachineData| data.memory.is_exceeded_by(data.state.kv());
+        if adds && is_full(&self.data.borrow()) {
             let (sender, resumed) = TypeConfig::oneshot();
             self.data.borrow_mut().waits.memory = Some(sender);
             let _ = resumed.await;
@@ -96,22 +125,25 @@ impl StateMachine {
         let EntryPayload::Normal(command) = &entry.payload else {
             return;
         };
-        // A response is copied twice on its way.
-        let response_bytes_max = (self.memory_bytes_max / 3).max(RESPONSE_BYTES_MIN);
+        let response_bytes_max = self.data.borrow().response_bytes_max();
+        let mut waits = 0;
         while self.data.borrow().waits.replacement.is_none() {
             let missing = self
                 .data
                 .borrow_mut()
                 .state
-                .missing_values(command, *with_response);
+                .missing_values(command, with_response.then_some(response_bytes_max));
             let Some(missing) = missing else { break };
             let is_for_response = missing.purpose == Purpose::Response;
-            let failure = match is_for_response
-                && missing.records.iter().map(Record::size).sum::<u64>() > response_bytes_max
-            {
+            let failure = match missing.purpose == Purpose::OversizeResponse {
                 true => NoResponse::TooLarge,
                 false => match self.load(missing, loaded).await {
                     Ok(()) => continue,
+                    Err(_) if is_for_response && waits < self.repair_waits_max() => {
+                        waits += 1;
+                        TypeConfig::sleep(self.repair_interval).await;
+                        continue;
+                    }
                     Err(_) if is_for_response => NoResponse::Damaged,
                     Err(damaged) => {
                         self.await_repair(damaged).await;
@@ -125,6 +157,13 @@ impl StateMachine {
         self.data.borrow_mut().waits.damaged = None;
     }
 
+    /// How often an entry waits for the repair of a value that only its response needs. Later entries wait as long.
+    fn repair_waits_max(&self) -> u32 {
+        let data = self.data.borrow();
+        let has_peers = data.membership.membership().nodes().nth(1).is_some();
+        if has_peers { RESPONSE_REPAIR_WAITS } else { 0 }
+    }
+
     /// Supplies the state with the values, or returns the first record whose value is damaged.
     async fn load(
         &self,
@@ -136,7 +175,9 @@ impl StateMachine {
         while rest.len() > 0 {
             let evicted = take_batch(&mut rest, self.limits.read_bytes);
             let mut batch = evicted.clone();
+            self.data.borrow_mut().waits.loads += 1;
             values::load(&self.outbox, &files, &mut batch).await;
+            self.data.borrow_mut().waits.loads += 1;
             for (record, evicted) in batch.into_iter().zip(evicted) {
                 match (record.is_evicted(), purpose) {
                     // The compare may end before it reaches this value.

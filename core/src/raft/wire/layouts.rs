@@ -19,11 +19,12 @@ use crate::api::command::{Command, Request as CommandRequest};
 use crate::api::error::RequestError;
 use crate::api::membership::MembershipChange;
 use crate::raft::layout::Layout;
-use crate::raft::message::{Forwarded, ForwardedResult};
+use crate::raft::message::{Forwarded, ForwardedResult, Notice, Outlook};
 use crate::raft::network::Reply;
 use crate::raft::snapshot_send::Chunk;
 use crate::raft::state_machine::StateDigest;
 use crate::raft::types::{AppendResponse, Entry, LogId, Peer, SnapshotMeta, Vote};
+use crate::state::quota::{Limit, Limits, Usage};
 
 fn hex(value: &impl Serialize) -> String {
     let bytes = codec::encode(value);
@@ -194,4 +195,27 @@ fn layout_of_forwarded_requests() {
         result: Err(RequestError::TimedOut),
     };
     assert_eq!(hex(&changed), "0a090108");
+    let notice = Notice {
+        takes_entries: false,
+        wants_snapshot: true,
+    };
+    assert_eq!(hex(&Forwarded::Notice(notice)), "0b0001");
+    let outlook = Outlook {
+        has_quorum: true,
+        usage: Usage {
+            bytes: 2,
+            memory_bytes: 3,
+        },
+        limits: Limits {
+            backend: None,
+            memory: Some(Limit {
+                member: 4,
+                bytes: 6,
+            }),
+        },
+    };
+    assert_eq!(
+        hex(&Forwarded::Outlook { term: 5, outlook }),
+        "0c0501020300010406"
+    );
 }

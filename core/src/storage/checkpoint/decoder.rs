@@ -96,11 +96,6 @@ impl Decoder {
         std::mem::take(&mut self.contents.overflow)
     }
 
-    /// The extra data, once all of it has arrived.
-    pub(crate) fn extra(&self) -> Option<&[u8]> {
-        (self.extra.len() as u64 == self.header?.extra_bytes).then_some(&self.extra)
-    }
-
     /// The sum of [`index_bytes`] over the records so far.
     pub fn index_bytes(&self) -> u64 {
         self.contents.index_bytes

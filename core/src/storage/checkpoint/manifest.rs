@@ -4,13 +4,13 @@
 //! manifest = header frame | message | crc-32c u32 of the message
 //! ```
 //!
-//! The header frame has only the magic and the format version 2, so an older release reports an unknown format.
+//! The header frame has only the magic and the format version 2.
 
 use prost::Message;
 
 use super::{DecodeError, KIND_HEADER, MAGIC, frame};
 use crate::mvcc::FileSet;
-use crate::mvcc::file_set::FileId;
+use crate::mvcc::values::file_set::FileId;
 
 const FORMAT_VERSION: u32 = 2;
 

@@ -200,6 +200,11 @@ pub fn read_batch<'a>(bytes: &mut &'a [u8], segment: &SegmentHeader) -> Option<R
         .then_some(Records { rest })
 }
 
+/// Whether `bytes` begin with the intact header of a batch of this segment.
+pub fn is_batch_header(bytes: &[u8], segment: &SegmentHeader) -> bool {
+    header_at(bytes, 0, segment.seed()).is_some()
+}
+
 /// Finds the first valid batch header in `segment` at or after `offset`. Returns its offset and batch sequence.
 ///
 /// A valid header is enough proof, because a batch is written only after the previous one is durable.

@@ -17,6 +17,8 @@ pub struct Replay {
     begun: bool,
     /// The index that the next entry must have. `None` until it is known.
     next_index: Option<u64>,
+    /// The bytes of entries that may still be copied.
+    bytes_left: u64,
     replayed: Replayed,
 }
 
@@ -33,6 +35,8 @@ pub struct Replayed {
     pub entries: VecDeque<(u64, Vec<u8>)>,
     /// Whether the process stopped cleanly. Then nothing can be missing at the end.
     pub closed_cleanly: bool,
+    /// Whether `entries` is empty because they exceed the limit of [`Replay::within`].
+    pub is_too_long: bool,
 }
 
 /// An inconsistency between valid records. The log must not be used.
@@ -92,8 +96,15 @@ impl Replay {
             checkpoint,
             begun: false,
             next_index: None,
+            bytes_left: u64::MAX,
             replayed: Replayed::default(),
         }
+    }
+
+    /// Copies no entry if their payloads have more than so many bytes.
+    #[must_use]
+    pub fn within(self, bytes_left: u64) -> Self {
+        Self { bytes_left, ..self }
     }
 
     /// Applies the next record.
@@ -154,8 +165,15 @@ impl Replay {
             _ => {}
         }
         self.next_index = Some(after(index)?);
-        if self.checkpoint.is_none_or(|checkpoint| index > checkpoint) {
-            self.replayed.entries.push_back((index, payload.to_vec()));
+        if self.replayed.is_too_long || self.checkpoint >= Some(index) {
+            return Ok(());
+        }
+        match self.bytes_left.checked_sub(payload.len() as u64) {
+            Some(left) => {
+                self.bytes_left = left;
+                self.replayed.entries.push_back((index, payload.to_vec()));
+            }
+            None => (self.replayed.is_too_long, self.replayed.entries) = (true, VecDeque::new()),
         }
         Ok(())
     }

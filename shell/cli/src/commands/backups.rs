@@ -27,7 +27,8 @@ impl BackupSource {
         let catalog = location.catalog().await?;
         ensure!(
             !catalog.series().is_empty(),
-            "this is not a folder with backups; a backup is used only if its .verified file is next to it"
+            "this is not a folder with backups; a backup is used only if its .verified file is next to it, \
+             and those from before release 0.2.0 need that release"
         );
         Ok(Self { location, catalog })
     }

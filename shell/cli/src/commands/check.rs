@@ -8,7 +8,7 @@ use metastore_core::mvcc::ValueError;
 use metastore_core::mvcc::View;
 use metastore_core::raft;
 use metastore_core::state::StateView;
-use metastore_core::state::cluster::VERSION;
+use metastore_core::state::cluster::{OLDEST_VERSION, VERSION};
 use metastore_disk::checkpoint_file::Checkpoints;
 use metastore_disk::data_dir::{DataDir, SNAP_DIR, WAL_DIR};
 use metastore_disk::files::RealFiles;
@@ -34,7 +34,12 @@ pub(super) struct Check {
 
 impl Check {
     pub(super) fn run(self) -> Result<()> {
-        check_values(&self.load()?.kv)
+        let state = self.load()?;
+        ensure!(
+            state.members.is_empty() || state.cluster.version >= OLDEST_VERSION,
+            "this is the data of a cluster before 0.2.0, on which this release does not start; run release 0.2.0 first"
+        );
+        check_values(&state.kv)
     }
 
     /// Reads and describes the directory, and returns the state after all of its entries.

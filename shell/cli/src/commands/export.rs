@@ -28,7 +28,7 @@ impl Export {
         let mut chunks = snapshot_stream::spawn(
             self.member.load()?,
             Selection::Snapshot(LeaseTime::Full),
-            (),
+            |_| None,
         )?;
         write_file(&self.file, async |mut file| {
             loop {

@@ -301,7 +301,8 @@ async fn save(state: StateView, path: &Path) -> Result<()> {
         .create_new(true)
         .mode(0o600)
         .open(path)?;
-    let mut chunks = snapshot_stream::spawn(state, Selection::Snapshot(LeaseTime::Remaining), ())?;
+    let mut chunks =
+        snapshot_stream::spawn(state, Selection::Snapshot(LeaseTime::Remaining), |_| None)?;
     while let Some(chunk) = chunks.recv().await {
         file.write_all(&chunk?.bytes)?;
     }

@@ -142,7 +142,7 @@ impl Source {
 
 /// Members in the state `auto` share one command line, and nothing here can prove that the others have lost their data.
 fn is_forced(config: &Config) -> bool {
-    let is_ignored = config.is_managed() && config.initial_cluster.len() > 1;
+    let is_ignored = config.is_managed_with_others();
     if config.force_new_cluster && is_ignored {
         tracing::warn!(
             "the conversion ignores --force-new-cluster, because other members are listed; to convert this member alone, \

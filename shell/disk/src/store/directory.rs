@@ -8,8 +8,8 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::{fmt, io};
 
-use metastore_core::mvcc::file_set::{FileId, StoreFile};
 use metastore_core::mvcc::record::Position;
+use metastore_core::mvcc::values::file_set::{FileId, StoreFile};
 use metastore_core::mvcc::{Damage, Wait};
 use metastore_core::storage::value_file;
 use parking_lot::Mutex;

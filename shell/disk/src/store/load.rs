@@ -4,7 +4,7 @@ use std::io::{self, Read};
 use std::path::Path;
 use std::sync::Arc;
 
-use metastore_core::mvcc::file_set::{FileId, IndexFile, StoreFile};
+use metastore_core::mvcc::values::file_set::{FileId, IndexFile, StoreFile};
 use metastore_core::mvcc::{Store, Wait};
 use metastore_core::raft::RESTORED_INDEX;
 use metastore_core::storage::checkpoint::manifest::Manifest;

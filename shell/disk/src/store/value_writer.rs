@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use metastore_core::mvcc::file_set::{FileId, ValueFile};
 use metastore_core::mvcc::record::Position;
-use metastore_core::mvcc::value_table::Location;
+use metastore_core::mvcc::values::file_set::{FileId, ValueFile};
+use metastore_core::mvcc::values::value_table::Location;
 use metastore_core::mvcc::{FileSet, Record, View, Wait};
 use metastore_core::storage::value_file;
 

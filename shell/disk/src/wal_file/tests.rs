@@ -14,6 +14,7 @@ const IDENTITY: WalIdentity = WalIdentity {
     wal_id: 11,
 };
 const SMALL: WalOptions = WalOptions {
+    replay_bytes_max: u64::MAX,
     segment_bytes: 2048,
     first_segment_bytes_max: 2048,
     sync: true,
@@ -21,6 +22,7 @@ const SMALL: WalOptions = WalOptions {
 
 /// For reading back. It does not sync, since no crash of the machine is tested.
 const UNSYNCED: WalOptions = WalOptions {
+    replay_bytes_max: u64::MAX,
     sync: false,
     ..SMALL
 };
@@ -496,4 +498,19 @@ fn a_failed_fsync_or_a_full_disk_is_final() {
             (1, 0)
         );
     }
+}
+
+#[test]
+fn a_wal_whose_directory_is_moved_away_stays_in_its_segment_until_it_is_back() {
+    let root = TempDir::new().unwrap();
+    let [dir, moved] = ["wal", "moved"].map(|it| root.path().join(it));
+    fs::create_dir(&dir).unwrap();
+    let mut wal = create(&dir, SMALL);
+    for (from, to, indexes) in [(&dir, &moved, 0..30), (&moved, &dir, 30..60)] {
+        fs::rename(from, to).unwrap();
+        indexes.for_each(|index| write(&mut wal, [entry(index)]));
+    }
+    drop(wal);
+    assert!(list_segments(&RealFiles, &dir).unwrap().len() > 1);
+    assert_eq!(reopen(&dir, None).unwrap().1.replayed.entries.len(), 60);
 }

@@ -18,6 +18,7 @@ const IDENTITY: WalIdentity = WalIdentity {
     wal_id: 11,
 };
 const OPTIONS: WalOptions = WalOptions {
+    replay_bytes_max: u64::MAX,
     segment_bytes: 2048,
     first_segment_bytes_max: 2048,
     sync: false,

@@ -17,6 +17,7 @@ const IDENTITY: WalIdentity = WalIdentity {
     wal_id: 11,
 };
 const OPTIONS: WalOptions = WalOptions {
+    replay_bytes_max: u64::MAX,
     segment_bytes: 1 << 16,
     first_segment_bytes_max: 1 << 16,
     sync: true,

@@ -52,7 +52,6 @@ fn a_tunnel_needs_the_handshake_of_the_member_that_it_leads_to() {
     );
     one.outbound.set_directories(Arc::new(DirectoryCheck {
         known: [(2, 20)].into(),
-        is_required: true,
     }));
     thread::sleep(ELECTION_TIMEOUT);
     local_task::on_one_thread(async {

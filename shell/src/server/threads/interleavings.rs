@@ -59,7 +59,7 @@ fn settings() -> MemberConfig {
     MemberConfig {
         id: 1,
         version: VERSION,
-        directory_id: 0,
+        directory_id: 1,
         attributes: Some(MemberAttributes {
             member_id: 1,
             version: VERSION,
@@ -108,7 +108,13 @@ impl Threads {
             origin: Instant::now(),
             calls: receiver,
             wal: wal.ops(),
-            checkpoints: spawn_checkpoints(store, watch::Sender::default(), calls.clone())?,
+            checkpoints: spawn_checkpoints(
+                store,
+                watch::Sender::default(),
+                Troubles::default(),
+                calls.clone(),
+            )?,
+            troubles: Troubles::default(),
             reads,
             replaced: spawn_dropper()?,
             compaction_hasher: CompactionHashes::default().spawn()?,

@@ -26,11 +26,12 @@ use prost::Message;
 use tonic::{Request, Response, Status};
 
 use super::keys::{HeldKey, Ownership, authorize_prefix, delete_key, update_value};
-use crate::admission::values;
-use crate::admission::{AdmittedRequest, Context, LINEARIZABLE, blocking_read};
+use crate::admission::{AdmittedRequest, LINEARIZABLE, blocking_read};
+use crate::overload::Unsent;
 use crate::rpc::status;
 use crate::services::renewals::Renewals;
 use crate::services::until_stopped::until_stopped;
+use crate::services::values;
 use crate::services::watch_streams::WatchStream;
 
 pub(crate) struct ElectionService {
@@ -175,7 +176,7 @@ impl Observer {
                 self.find_leader().await?;
                 continue;
             };
-            let Some(response) = next_events(&self.request.context, leader_key).await? else {
+            let Some(response) = next_events(&self.request, leader_key).await? else {
                 self.leader_key = None;
                 continue;
             };
@@ -234,7 +235,7 @@ impl Observer {
                 ..WatchCreateRequest::default()
             },
         );
-        let response = next_events(&self.request.context, &stream).await?;
+        let response = next_events(&self.request, &stream).await?;
         Ok(response.and_then(|response| response.events.into_iter().next()?.kv))
     }
 
@@ -259,7 +260,7 @@ fn watch(request: &AdmittedRequest, create: WatchCreateRequest) -> WatchStream {
 
 /// The next events of a stream; `None` if they are compacted, or the caller has lost the permission.
 async fn next_events(
-    context: &Context,
+    AdmittedRequest { context, call, .. }: &AdmittedRequest,
     stream: &WatchStream,
 ) -> Result<Option<WatchResponse>, Status> {
     let (response, term) = loop {
@@ -275,6 +276,7 @@ async fn next_events(
         }
     };
     let (header, mut bytes) = (context.ids.header(0, term), Vec::new());
+    let _memory = Unsent::for_message(call, response.encoded_len(&header)).await?;
     match response.pieces(&header) {
         None => response.encode(&header, &mut bytes),
         Some((first, pieces)) => {
@@ -309,6 +311,7 @@ async fn oldest_key(
     // An observer may now wait for a long time, and the other long reads of its connection must not.
     request.call.release_read_permit();
     let (found, revision) = found?;
+    let _memory = Unsent::for_message(&request.call, found.kvs_bytes()).await?;
     let kv = values::load(&request.context, found)
         .await?
         .into_response()

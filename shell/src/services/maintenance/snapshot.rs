@@ -1,25 +1,28 @@
 //! `Maintenance.Snapshot`: this member's state as a snapshot file. As in etcd, it needs no quorum.
 
-use std::time::Duration;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use futures_util::{Stream, stream};
 use metastore_core::auth::Access;
 use metastore_core::etcd_snapshot::LeaseTime;
 use metastore_proto::etcdserverpb::SnapshotResponse;
+use tokio::runtime::Handle;
+use tokio::sync::mpsc::error::SendTimeoutError::Timeout;
 use tokio::sync::{Semaphore, mpsc};
 use tonic::Status;
 
-use crate::admission::AdmittedRequest;
+use crate::admission::{AdmittedRequest, blocking_read};
 use crate::config::ETCD_VERSION;
 use crate::rpc::status;
+use crate::services::slow_readers::PATIENCE_TIMEOUTS;
 use crate::services::until_stopped::until_stopped;
-use crate::snapshot::stream::Chunks;
-use crate::snapshot::stream::{Selection, spawn};
+use crate::snapshot::stream::{Chunks, Selection, spawn};
 
 /// A snapshot takes a thread, and keeps records that have been compacted since. Further calls wait.
 static PERMITS: Semaphore = Semaphore::const_new(2);
 
-/// How long a client may read nothing.
+/// How long a client may read nothing. After a compaction it has only the patience that all slow readers get.
 const READ_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(super) async fn responses(
@@ -42,30 +45,48 @@ pub(super) async fn responses(
         revision = state.kv.revision(),
         "sending database snapshot to client"
     );
-    let chunks = spawn(state, Selection::Snapshot(lease_time), permit)?;
-    Ok(until_stopped(
-        &request.call,
-        with_timeout(chunks, READ_TIMEOUT),
-    ))
+    let (context, runtime) = (Arc::clone(&request.context), Handle::current());
+    let repair = move |damage: &_| {
+        // The thread holds the permit.
+        let _permit = &permit;
+        runtime
+            .block_on(blocking_read::repaired(&context, damage))
+            .ok()
+    };
+    let (context, compact_revision) = (Arc::clone(&request.context), state.kv.compact_revision());
+    let patience = context.limits.request_timeout * PATIENCE_TIMEOUTS;
+    let gives_up = move |unread| {
+        unread >= READ_TIMEOUT
+            || unread >= patience && context.published().view.compact_revision() > compact_revision
+    };
+    let chunks = spawn(state, Selection::Snapshot(lease_time), repair)?;
+    Ok(until_stopped(&request.call, with_timeout(chunks, gives_up)))
 }
 
-/// A stream is not polled while its client reads nothing. So a task keeps the time.
+/// A stream is not polled while its client reads nothing. So a task asks `gives_up`, with the time for which that has lasted.
 fn with_timeout(
     mut chunks: Chunks,
-    timeout: Duration,
+    gives_up: impl Fn(Duration) -> bool + Send + 'static,
 ) -> impl Stream<Item = Result<SnapshotResponse, Status>> {
     let (sender, receiver) = mpsc::channel(1);
     tokio::spawn(async move {
-        while let Some(chunk) = chunks.recv().await
-            && sender.send_timeout(chunk, timeout).await.is_ok()
-        {}
+        while let Some(mut chunk) = chunks.recv().await {
+            let since = Instant::now();
+            loop {
+                match sender.send_timeout(chunk, Duration::from_secs(1)).await {
+                    Ok(()) => break,
+                    Err(Timeout(unsent)) if !gives_up(since.elapsed()) => chunk = unsent,
+                    Err(_) => return,
+                }
+            }
+        }
     });
     stream::unfold(Some(receiver), async |receiver| {
         let mut receiver = receiver?;
         let Some(chunk) = receiver.recv().await else {
             return Some((
                 Err(Status::deadline_exceeded(
-                    "the snapshot was not read for a minute",
+                    "the snapshot was not read for too long",
                 )),
                 None,
             ));
@@ -93,7 +114,7 @@ mod tests {
     #[tokio::test]
     async fn an_unread_snapshot_frees_its_thread_and_ends_with_an_error() {
         let (sender, chunks) = mpsc::channel(1);
-        let responses = with_timeout(chunks, Duration::from_millis(1));
+        let responses = with_timeout(chunks, |_| true);
         while sender
             .send(Ok(crate::snapshot::stream::Chunk {
                 bytes: vec![0],

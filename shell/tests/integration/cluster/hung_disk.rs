@@ -20,6 +20,9 @@ const FLAGS: &[&str] = &["--election-timeout=2000"];
 
 const REFUSED: &str = "Unavailable: etcdserver: no leader";
 
+/// What is on the data disk if the WAL has another one.
+pub(crate) const DATA_FILES: &str = "/member/snap";
+
 /// The folder with the library and the flag that makes it hang.
 pub(crate) struct Disk(TempDir);
 
@@ -47,7 +50,22 @@ impl Disk {
     }
 
     pub(crate) fn hang(&self) {
-        fs::write(self.0.path().join("hangs"), "").expect("a file");
+        self.hang_at("");
+    }
+
+    /// Lets only the files hang that have this text in their path.
+    pub(crate) fn hang_at(&self, text: &str) {
+        self.set(&format!("h{text}"));
+    }
+
+    pub(crate) fn fail_at(&self, text: &str) {
+        self.set(&format!("r{text}"));
+    }
+
+    fn set(&self, fault: &str) {
+        let [new, flag] = ["new", "hangs"].map(|it| self.0.path().join(it));
+        fs::write(&new, fault).expect("a file");
+        fs::rename(new, flag).expect("its own file");
     }
 
     pub(crate) fn resume(&self) {

@@ -234,6 +234,17 @@ async fn empty_members_with_backups_wait_for_a_restore_or_an_override() {
 }
 
 #[tokio::test]
+async fn backups_from_before_release_0_2_0_also_prevent_a_bootstrap() {
+    let backups = tempfile::tempdir().unwrap();
+    let folder = backups.path().join("cluster/member");
+    std::fs::create_dir_all(&folder).unwrap();
+    std::fs::write(folder.join("20260101T000001.000Z-5-0000000a.db"), "").unwrap();
+    let mut cluster = managed(1, &[&format!("--backup-url={}", backups.path().display())]);
+    cluster.members[0].spawn();
+    logs(&cluster.members[0], "--bootstrap-despite-backups").await;
+}
+
+#[tokio::test]
 async fn only_a_certificate_for_that_member_may_replace_it() {
     let (authority, mut cluster) = (Authority::new("ca"), Cluster::of(3, &[]));
     cluster.use_tls(&authority.flags());

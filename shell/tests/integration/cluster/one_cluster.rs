@@ -350,7 +350,8 @@ async fn new_machines_that_an_old_cluster_calls_join_it() {
 async fn running_copies_do_not_take_the_places_of_their_originals() {
     let (mut cluster, mut copies) = (Cluster::of(3, &[]), Cluster::of(3, &[]));
     cluster.start();
-    cluster.members.iter_mut().for_each(ServerProcess::kill);
+    // After a stop, each WAL says that its member has joined, so that the copies serve reads.
+    cluster.members.iter_mut().for_each(|it| _ = it.stop());
     for (original, copy) in cluster.members.iter().zip(&copies.members) {
         copy_directory(&original.data_dir(), &copy.data_dir());
     }

@@ -47,6 +47,7 @@ async fn send(member: &ServerProcess, (from, directory): (u64, u64), messages: V
         ("metastore-directory", directory),
         ("metastore-process", process),
         ("metastore-to", to),
+        ("metastore-ack-delay-ms", 10),
     ] {
         let value = value.to_string().parse().expect("a number is plain text");
         request.metadata_mut().insert(name, value);

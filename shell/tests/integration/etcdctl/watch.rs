@@ -178,5 +178,6 @@ fn a_mirror_copies_many_pages_of_keys() {
     let everything = source.output("get --prefix ''");
     assert_eq!(everything.lines().count(), 4200);
     destination.eventually_prints("get --prefix ''", &everything);
-    mirror.interrupt();
+    // Every 30 seconds it prints how many keys it has copied.
+    mirror.interrupt_allowing(|line| line.parse::<u32>().is_ok());
 }

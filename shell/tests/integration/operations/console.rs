@@ -1,4 +1,4 @@
-//! Access control for the console. `.ci/clients/console/` tests the console itself in a browser.
+//! Access control for the console. `shell/tests/clients/console/` tests the console itself in a browser.
 
 use metastore_test_support::http_client::{get, send};
 use metastore_test_support::json_client::start;

@@ -1,4 +1,4 @@
-//! `metastore drain`. `.ci/clients/drain/` has a rolling restart with etcd's Go client.
+//! `metastore drain`. `shell/tests/clients/drain/` has a rolling restart with etcd's Go client.
 
 use std::time::Duration;
 

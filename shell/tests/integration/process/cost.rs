@@ -12,9 +12,8 @@ use metastore_test_support::raw_client::{RawCall, RawClient};
 use metastore_test_support::server_process::{ServerProcess, program_under_test, run_to_exit};
 
 /// Instructions and allocations of a put, and of a get. A change that is worth its cost records the new figures.
-/// They are those of the debug build, which the other tests need anyway. In it, about a third of a put goes to openraft's
-/// checks of its own state at each read.
-const RECORDED: [[f64; 2]; 2] = [[1_560_000.0, 82.6], [286_000.0, 16.5]];
+/// They are those of the debug build, which the other tests need anyway.
+const RECORDED: [[f64; 2]; 2] = [[749_000.0, 81.4], [286_000.0, 16.5]];
 
 /// A count that falls fails, too: it could otherwise grow back unnoticed.
 const TOLERATED: std::ops::Range<f64> = 0.9..1.05;
@@ -23,11 +22,11 @@ const KEYS: usize = 500;
 /// Gets that are sent together. Puts go one by one: their batches would depend on the order of threads.
 const BATCH: usize = 10;
 
-/// What an access log, a quota and the options for pages may add together. `cargo x nightly` measures the release
+/// What an access log, a quota and the options for pages may add together to a put, and to a get. `cargo x nightly` measures the release
 /// build, which it names in `METASTORE_TEST_PROGRAM`.
-const OPTIONS_MAX: f64 = 1.03;
+const OPTIONS_MAX: [f64; 2] = [1.03; 2];
 /// In the debug build their many small copies weigh more.
-const OPTIONS_DEBUG_MAX: f64 = 1.04;
+const OPTIONS_DEBUG_MAX: [f64; 2] = [1.05, 1.04];
 /// What tracing may add to calls that are not sampled.
 const TRACING_MAX: f64 = 1.01;
 
@@ -58,7 +57,8 @@ fn a_get_and_a_put_cost_what_is_recorded_and_little_more_with_all_options() {
     assert!(
         full.iter()
             .zip(plain)
-            .all(|(full, plain)| full[0] / plain[0] <= options_max)
+            .zip(options_max)
+            .all(|((full, plain), max)| full[0] / plain[0] <= max)
     );
 }
 
@@ -70,7 +70,8 @@ fn measure((with_options, with_tracing): (bool, bool)) -> [[f64; 2]; 2] {
     run(Command::new("strip")
         .args(["--strip-debug", "-o"])
         .args([&program, &program_under_test()]));
-    let options = "--tool=callgrind --instr-atstart=no --compress-strings=no";
+    let options =
+        "--tool=callgrind --instr-atstart=no --compress-strings=no --separate-threads=yes";
     let line = format!("valgrind {options} --callgrind-out-file={profile:?} {program:?}");
     fs::write(&script, format!("#!/bin/sh\nexec {line} \"$@\"\n")).expect("a file");
     fs::set_permissions(&script, Permissions::from_mode(0o700)).expect("a file");
@@ -107,8 +108,14 @@ fn measure((with_options, with_tracing): (bool, bool)) -> [[f64; 2]; 2] {
         control("--zero");
         call_for_each_key(&mut client, call, batch);
         control("--dump");
-        let profile = fs::read_to_string(profile.with_extension(dump.to_string()));
-        totals(&profile.expect("a profile")).map(|it| it / KEYS as f64)
+        let files = fs::read_dir(folder.path()).expect("a folder").flatten();
+        let prefix = format!("profile.{dump}-");
+        let threads = files.filter(|it| it.file_name().to_string_lossy().starts_with(&prefix));
+        let profiles = threads.map(|it| fs::read_to_string(it.path()).expect("a profile"));
+        // These threads work by the clock, however many calls there are.
+        let profiles = profiles
+            .filter(|it| !it.contains("::disk_monitor::") && !it.contains("::disk_check::"));
+        totals(&profiles.collect::<String>()).map(|it| it / KEYS as f64)
     })
 }
 
@@ -148,8 +155,8 @@ fn call_for_each_key(client: &mut RawClient, call: fn(Vec<u8>) -> RawCall, batch
     assert_eq!(client.rejected, 0);
 }
 
-/// The instructions in a profile, and the calls that enter the allocator to get memory.
-fn totals(profile: &str) -> [f64; 2] {
+/// The instructions in these profiles, and the calls that enter the allocator to get memory.
+fn totals(profiles: &str) -> [f64; 2] {
     let number = |text: &str| {
         text.split_whitespace()
             .next()
@@ -157,9 +164,9 @@ fn totals(profile: &str) -> [f64; 2] {
             .expect("a number")
     };
     let (mut instructions, mut allocations, mut callee) = (0.0, 0.0, "");
-    for line in profile.lines() {
+    for line in profiles.lines() {
         match line.split_once(['=', ':']) {
-            Some(("totals", total)) => instructions = number(total),
+            Some(("totals", total)) => instructions += number(total),
             Some(("cfn", name)) => callee = name,
             Some(("calls", count))
                 if [

@@ -10,12 +10,8 @@ use std::time::Duration;
 use metastore_core::api::command::Request;
 use metastore_core::api::lease::LeaseRequestKind;
 use metastore_core::api::request::ClientRequest;
-use metastore_core::config::AutoCompaction;
-use metastore_core::config::ValueConfig;
-use metastore_core::config::{MemberConfig, MemberLimits};
-use metastore_core::member::Input;
-use metastore_core::member::Output;
-use metastore_core::member::{Member, Recovered};
+use metastore_core::config::{AutoCompaction, MemberConfig, MemberLimits, ValueConfig};
+use metastore_core::member::{Input, Member, Output, Recovered};
 use metastore_core::raft::disk_op::DiskOp;
 use metastore_core::storage::checkpoint::Encoder;
 use metastore_proto::etcdserverpb::request_op::Request as Op;
@@ -149,7 +145,7 @@ fn settings(seed: u64) -> MemberConfig {
     MemberConfig {
         id: 1,
         version: metastore_core::state::cluster::VERSION,
-        directory_id: 0,
+        directory_id: 1,
         attributes: None,
         initial_members: BTreeMap::from([(1, vec!["http://127.0.0.1:2380".to_owned()])]),
         known_members: BTreeMap::new(),
@@ -209,24 +205,15 @@ fn describe(member: &mut Member, text: &mut String, unconfirmed: &mut Vec<u64>) 
             ),
             Output::Response { token, result } => writeln!(text, "answer {token} {result:?}"),
             Output::Compacted { revision } => writeln!(text, "compacted {revision}"),
-            Output::Disk(DiskOp::Read(..) | DiskOp::Stage(..))
-            | Output::ValuesRepaired { .. }
-            | Output::AwaitsValue { .. }
-            | Output::ValueLost { .. } => unreachable!("everything is in memory"),
-            Output::Removed | Output::Retired { .. } | Output::Resumes => writeln!(text, "removed"),
+            Output::Disk(DiskOp::Read(..) | DiskOp::Stage(..)) => {
+                unreachable!("everything is in memory")
+            }
             Output::Ask { urls, question, .. } => writeln!(text, "ask {urls:?} {question:?}"),
             Output::Findings(findings) => writeln!(text, "{findings:?}"),
-            Output::Yielded(yielded) => writeln!(text, "{yielded:?}"),
-            Output::Corrupt { index, .. } => writeln!(text, "corrupt {index}"),
-            Output::Diverged { index, .. } => writeln!(text, "diverged {index}"),
             Output::AttributesPublished => writeln!(text, "attributes published"),
-            Output::CorruptionCleared => writeln!(text, "corruption cleared"),
-            Output::LearnerPromoted(id) => writeln!(text, "promoted {id}"),
-            Output::LockKeyCleanupFailed(error) => writeln!(text, "no cleanup: {error}"),
-            Output::Disputed { index, .. } => writeln!(text, "disputed {index}"),
-            Output::LostDirectory { known, .. } => writeln!(text, "lost directory {known}"),
             Output::Directories(check) => writeln!(text, "{check:?}"),
-            Output::SnapshotWithheld { target, .. } => writeln!(text, "withheld {target}"),
+            Output::Report(report) => writeln!(text, "{report:?}"),
+            Output::Stop(reason) => writeln!(text, "{reason:?}"),
         }
         .expect("a string takes it");
     }

@@ -34,17 +34,27 @@ fn anonymous_kib(member: &ServerProcess) -> u64 {
 fn three_idle_members_are_small_and_mostly_asleep() {
     let mut cluster = Cluster::of(3, &[]);
     cluster.start();
-    let wakeups = || -> u64 {
+    let wakeups_of = |name: &str| -> u64 {
         let threads = cluster
             .members
             .iter()
             .flat_map(|it| fs::read_dir(format!("/proc/{}/task", it.pid())).unwrap());
+        let has_name = |it: &fs::DirEntry| {
+            fs::read_to_string(it.path().join("comm")).is_ok_and(|it| it.starts_with(name))
+        };
         threads
             .flatten()
+            .filter(has_name)
             .filter_map(|it| status(&it.path(), "voluntary_ctxt_switches:"))
             .sum()
     };
-    std::thread::sleep(Duration::from_secs(2));
+    let wakeups = || wakeups_of("");
+    // A member is not idle until it has prepared its next WAL segment, which takes longer on a busy disk.
+    let (began, mut before) = (Instant::now(), None);
+    while before.replace(wakeups_of("wal-segments")) != before {
+        assert!(began.elapsed() < Duration::from_secs(120));
+        std::thread::sleep(Duration::from_secs(2));
+    }
     let (began, before) = (Instant::now(), wakeups());
     std::thread::sleep(Duration::from_secs(4));
     let rate = (wakeups() - before) / began.elapsed().as_secs();

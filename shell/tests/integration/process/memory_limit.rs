@@ -263,21 +263,22 @@ fn small_keys_that_fill_the_memory_can_be_deleted_at_once() {
     server.stop();
 }
 
-/// The member with the least memory sets the limit, even while it is down: it must be able to start with its data,
-/// and to receive a snapshot beside it.
+/// The memory of a quorum sets the limit, also while a member is down. A member that has as much must be able to start with its
+/// data, and to receive a snapshot beside it.
 #[test]
-fn a_cluster_stores_no_more_than_its_smallest_member_can_hold() {
+fn a_cluster_stores_no_more_than_a_quorum_can_hold() {
     let flags = [
         "--quota-backend-bytes=-1",
         "--snapshot-catchup-entries=10",
         "--snapshot-count=500",
     ];
     let mut cluster = Cluster::of(3, &flags);
-    cluster.members[1].limit_memory(LIMIT);
+    cluster.members[1].limit_memory(LIMIT + (1 << 20));
+    cluster.members[2].limit_memory(LIMIT);
     cluster.start();
     single_threaded_runtime().block_on(async {
-        let smallest = status(&cluster.members[1]).await.expect("a status");
-        let smallest = smallest.header.expect("a header").member_id;
+        let deciding = status(&cluster.members[1]).await.expect("a status");
+        let deciding = deciding.header.expect("a header").member_id;
         let mut connection = cluster.members[0].connect().await;
         let stored = fill(&mut connection).await;
         let rejected = connection
@@ -288,7 +289,7 @@ fn a_cluster_stores_no_more_than_its_smallest_member_can_hold() {
         assert_eq!(rejected.map(|_| ()), Err(FULL.to_owned()));
         let reported = cluster.members[0].stderr();
         assert!(
-            reported.contains(&format!("\"{smallest:x}\"")),
+            reported.contains(&format!("\"{deciding:x}\"")),
             "{reported}"
         );
 

@@ -227,6 +227,9 @@ async fn delivers(
     request
         .metadata_mut()
         .insert("metastore-directory", (*directory).into());
+    request
+        .metadata_mut()
+        .insert("metastore-ack-delay-ms", 10.into());
     for (name, id) in [
         ("metastore-cluster", &ids[0]["cluster_id"]),
         ("metastore-to", &ids[0]["member_id"]),

@@ -201,13 +201,18 @@ impl RunningCommand {
 
     /// Sends SIGINT, as a terminal does, and asserts that it exits and prints nothing more. The exit status depends
     /// on the command.
-    pub fn interrupt(mut self) {
+    pub fn interrupt(self) {
+        self.interrupt_allowing(|_| false);
+    }
+
+    /// Like [`Self::interrupt`], but it may have printed lines that are `allowed`.
+    pub fn interrupt_allowing(mut self, allowed: impl Fn(&str) -> bool) {
         let pid = i32::try_from(self.child.id()).expect("a pid is small");
         // SAFETY: sends a signal to a child that has not been awaited, so the pid is still its own.
         let sent = unsafe { libc::kill(pid, libc::SIGINT) };
         assert_eq!(sent, 0, "the child can be signalled");
         wait_with_timeout(&mut self.child, TIMEOUT);
-        let more: Vec<_> = self.lines.try_iter().collect();
+        let more: Vec<_> = self.lines.try_iter().filter(|it| !allowed(it)).collect();
         assert!(
             more.is_empty(),
             "etcdctl {} had more to say: {more:?}",

@@ -53,6 +53,12 @@ pub fn all_methods() -> impl Iterator<Item = (String, MethodDescriptor)> {
     })
 }
 
+/// The request of a method as a protobuf message.
+pub fn encode(path: &str, request: &Value) -> DynamicMessage {
+    let (_, method) = all_methods().find(|it| it.0 == path).expect("a method");
+    DynamicMessage::deserialize(method.input(), request).expect("a request of that method")
+}
+
 /// Encodes text as a protobuf `bytes` field, which is base64 in JSON.
 pub fn bytes(text: &str) -> Value {
     base64::engine::general_purpose::STANDARD

@@ -136,11 +136,16 @@ impl RawClient {
     }
 
     pub fn open_windows(&mut self) {
+        self.set_windows(WIDE_WINDOW);
+    }
+
+    /// Lets the server send so many bytes on each stream.
+    pub fn set_windows(&mut self, bytes: u32) {
         self.frame(
             SETTINGS,
             0,
             0,
-            &[&[0, 4][..], &WIDE_WINDOW.to_be_bytes()].concat(),
+            &[&[0, 4][..], &bytes.to_be_bytes()].concat(),
         );
     }
 

@@ -130,6 +130,45 @@ impl ServerProcess {
         self.memory_max = Some(bytes as u64);
     }
 
+    /// Runs it in a mount namespace of its own from its next start on, after these shell commands.
+    pub fn mount(&mut self, commands: &str) {
+        let [text, script] = ["text", "script"].map(|it| self.data_dir().with_file_name(it));
+        let inner = format!(
+            "{commands} && exec {} \"$@\"",
+            program_under_test().display()
+        );
+        let outer =
+            format!("#!/bin/sh\nexec unshare --map-root-user --mount sh -c '{inner}' sh \"$@\"");
+        fs::write(&text, outer).expect("a file");
+        // A file that this process has written cannot be executed while another test forks.
+        assert!(
+            run_to_exit(Command::new("install").args([&text, &script]))
+                .status
+                .success()
+        );
+        self.set_program(script);
+    }
+
+    /// Lets it find so many bytes of memory in its machine from its next start on. The result changes that while it runs.
+    pub fn on_machine_with(&mut self, bytes: usize) -> impl Fn(usize) + use<> {
+        let file = self.data_dir().with_file_name("meminfo");
+        self.mount(&format!("mount --bind {} /proc/meminfo", file.display()));
+        let resize = move |bytes: usize| {
+            // A reader must never find the file empty, so the new text replaces one of the same length.
+            let opened = fs::File::options()
+                .write(true)
+                .create(true)
+                .truncate(false)
+                .open(&file);
+            let text = format!("MemTotal: {:12} kB\n", bytes >> 10);
+            opened
+                .and_then(|mut it| io::Write::write_all(&mut it, text.as_bytes()))
+                .expect("a file");
+        };
+        resize(bytes);
+        resize
+    }
+
     /// Removes its data directory.
     pub fn wipe(&mut self) {
         assert!(self.process.is_none(), "the server runs");

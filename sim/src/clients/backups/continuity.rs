@@ -1,7 +1,7 @@
 //! Checks that members continue their series of backups. The history of the simulated cluster never forks, so crashes,
 //! compactions and snapshots must never start a new series, and a restore must never ask which history is meant.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use metastore_checkers::Failure;
@@ -49,7 +49,7 @@ impl Continuity {
         };
         let plan = loop {
             match writer.plan(member, NOW) {
-                Step::BeginSeries(NewSeries::NoBookmark) => writer.begin_series(id, &[], state),
+                Step::BeginSeries(NewSeries::NoBookmark) => writer.begin_series(id),
                 Step::BeginSeries(reason) => {
                     return wrong(format!("m{id} begins a series: {reason}"));
                 }
@@ -64,10 +64,7 @@ impl Continuity {
             .extend([Object::Data(plan.file), Object::Marker(plan.file)]);
         let folders: Vec<_> = self.0.values().map(|(_, it)| it.clone()).collect();
         let catalog = Catalog::new(&folders);
-        // While only some members have written the history id, a restore may ask.
-        let newest = catalog.series().iter().map(|it| it.newest().position);
-        let have_id: BTreeSet<_> = newest.map(|it| it.history_id != 0).collect();
-        match catalog.has_one_history() || have_id.len() > 1 {
+        match catalog.has_one_history() {
             true => Ok(()),
             false => wrong(format!(
                 "a restore asks after m{id} has written {:?}",

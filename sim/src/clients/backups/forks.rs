@@ -63,10 +63,7 @@ struct Drill<'a> {
 /// Returns the first failure that the checkers report.
 pub(super) fn run(cluster: &Cluster, mut state: StateView, rng: &mut Rng) -> Result<(), Failure> {
     state.cluster.alarms.clear();
-    if state.cluster.history_id == 0 || rng.permille(300) {
-        // As during a rolling upgrade.
-        (state.cluster.version, state.cluster.history_id) = (2, 0);
-    }
+    state.cluster.history_id = state.cluster.history_id.max(1);
     let policy = Policy {
         interval: Duration::from_millis(INTERVAL_MS.unsigned_abs()),
         writes_changes: rng.permille(750),
@@ -157,9 +154,7 @@ impl Drill<'_> {
     fn fork(&mut self) {
         self.checker.forked();
         let mut cluster = self.directory.state.cluster.clone();
-        if cluster.history_id != 0 {
-            cluster.history_id = self.rng.next_u64() | 1;
-        }
+        cluster.history_id = self.rng.next_u64() | 1;
         match self.rng.index(4) {
             0 => {
                 self.directory = Directory {
@@ -172,7 +167,7 @@ impl Drill<'_> {
                 };
             }
             // The server also removes the bookmark. The new id alone must be enough.
-            1 if cluster.history_id != 0 => {
+            1 => {
                 self.directory
                     .lineage
                     .push(format!("forced {}", cluster.history_id));
@@ -231,7 +226,7 @@ impl Drill<'_> {
                     self.cluster
                         .sometimes
                         .saw_if(is_rolled_back, Situation::BackupsForked);
-                    self.writer.begin_series(self.rng.next_u64(), &[], &state);
+                    self.writer.begin_series(self.rng.next_u64());
                 }
                 Step::Write(plan) => {
                     if !self.write(*plan)? {

@@ -102,7 +102,7 @@ impl Draw<'_> {
                 (member_id, if self.odds(800) { kind } else { alarm.kind });
         }
         // A NOSPACE alarm like those that a full store raises, which end when space is freed.
-        if alarm.kind == 1 && self.model.cluster.version >= 3 && self.odds(150) {
+        if alarm.kind == 1 && self.model.cluster.version > 0 && self.odds(150) {
             alarm.until_bytes = Some(self.model.usage().bytes);
         }
         Request::Alarm(AlarmChange { alarm, is_active })

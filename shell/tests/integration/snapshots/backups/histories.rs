@@ -257,35 +257,3 @@ async fn only_the_owner_can_read_backups_and_snapshots() {
         .await;
     assert_eq!(BTreeSet::from_iter(modes.lines()), ["d700", "f600"].into());
 }
-
-#[tokio::test]
-async fn legacy_backups_restore_and_stay_and_an_upgrade_does_not_make_a_restore_ask() {
-    let folder = Folder::new();
-    let archive = concat!(
-        env!("CARGO_MANIFEST_DIR"),
-        "/../tests/data/legacy-backups.tar.gz"
-    );
-    folder.run("tar".as_ref(), &format!("-xzf {archive}")).await;
-    let legacy = files(&folder, "*").await;
-    let verified = folder.metastore("snapshot list b --verify").await;
-    assert!(verified.contains("restores to revision 3"), "{verified}");
-    assert!(
-        restore(&folder, "--to-revision 2")
-            .await
-            .contains("revision 2 with 1 keys")
-    );
-
-    let mut server = member(&folder, OFTEN).named("one");
-    let data = server.data_dir().display().to_string();
-    folder.run("cp".as_ref(), &format!("-a data {data}")).await;
-    server.start();
-    put_and_back_up(&folder, &server, "a").await;
-    wait_for_snapshots(&folder, 2).await;
-    server.kill();
-    assert!(legacy.iter().all(|it| folder.path(it).exists()));
-    assert!(
-        restore(&folder, "")
-            .await
-            .contains("revision 4 with 3 keys")
-    );
-}

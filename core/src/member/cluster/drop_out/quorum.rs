@@ -1,0 +1,66 @@
+//! The leader's part: finds out which voters a quorum can count on.
+
+use std::time::Duration;
+
+use super::has_quorum_rule;
+use crate::api::command::{Absence, Request};
+use crate::member::context::Context;
+use crate::raft::message::Notice;
+use crate::raft::metrics::Progress;
+use crate::state::quota::Limits;
+
+/// How long an answer or a notice counts. It is so short that a member that has dropped out returns before the leader loses
+/// its quorum.
+pub(super) fn evidence_time(cx: &Context) -> Duration {
+    cx.config.election_timeout / 2
+}
+
+/// What a peer has recently said about its trouble.
+pub(in crate::member) fn notice_of(cx: &Context, id: u64) -> Option<Notice> {
+    cx.outbox.borrow().link(id).notice_at(cx.now)
+}
+
+/// Whether the voters that answer this leader and send no notices are a quorum. The leader counts only if it `is_sound`.
+pub(super) fn has_sound_quorum(cx: &Context, is_sound: bool) -> bool {
+    let active = Progress::of(&cx.raft, cx.now, evidence_time(cx)).active;
+    let counts = |id: &&u64| match **id == cx.id {
+        true => is_sound,
+        false => active.contains(id) && notice_of(cx, **id).is_none(),
+    };
+    let membership = cx.newest_membership();
+    let mut configurations = membership.membership().get_joint_config().iter();
+    configurations.all(|voters| 2 * voters.iter().filter(counts).count() > voters.len())
+}
+
+/// Keeps [`ClusterState::absent`](crate::state::cluster::ClusterState::absent) up to date, as far as it matters.
+#[derive(Default)]
+pub(in crate::member) struct Absences {
+    is_proposed: bool,
+}
+
+impl Absences {
+    pub(in crate::member) fn handle_result(&mut self) {
+        self.is_proposed = false;
+    }
+
+    /// Returns the request that this leader should propose now.
+    pub(super) fn poll(&mut self, cx: &Context) -> Option<Request> {
+        let data = cx.state_machine.borrow();
+        let (state, recorded) = (&data.state, &data.state.cluster().absent);
+        if self.is_proposed || !has_quorum_rule(cx) {
+            return None;
+        }
+        let active = cx.followers().active;
+        let is_absent = |id: &u64| {
+            !active.contains(id) || notice_of(cx, *id).is_some_and(|it| !it.takes_entries)
+        };
+        let voters = data.membership.membership().voter_ids();
+        let member_ids = Vec::from_iter(voters.filter(is_absent));
+        let bytes = |it: Limits| [it.backend, it.memory].map(|it| it.map(|it| it.bytes));
+        self.is_proposed = member_ids != *recorded
+            && (recorded.iter().any(|id| !member_ids.contains(id))
+                || bytes(state.limits_without(&member_ids)) != bytes(state.limits()));
+        self.is_proposed
+            .then_some(Request::Absence(Absence { member_ids }))
+    }
+}

@@ -1,0 +1,55 @@
+//! Sorts records by values that may not fit into memory together.
+//!
+//! This is a most-significant-digit radix sort. It orders the records by where each value departs from the first one, and by
+//! a window from there on. It then does the same with each group of ties. So equal values are read only once.
+
+use crate::api::error::KvError;
+use crate::mvcc::record::Record;
+use crate::mvcc::view::View;
+use crate::mvcc::work::Work;
+use crate::sizes::Size;
+
+/// The memory of all windows of one pass, in bytes.
+const WINDOWS_BYTES: usize = 4 << 20;
+
+/// Sorts `records` by value. Equal ones keep their order.
+pub(crate) fn sort(
+    view: &View,
+    records: &mut [&Record],
+    descending: bool,
+    work: &mut Work,
+) -> Result<(), KvError> {
+    let mut ties = vec![(0..records.len(), 0)];
+    while let Some((span, offset)) = ties.pop() {
+        Size::SortWindowsBytes.counted(offset > 0);
+        let width = Size::SortWindowsBytes
+            .or(WINDOWS_BYTES)
+            .div_ceil(span.len());
+        let pivot = work.load(view, records[span.start])?;
+        let pivot = &pivot.value()[offset..];
+        let mut windows = Vec::with_capacity(span.len());
+        for record in &records[span.clone()] {
+            let loaded = work.load(view, record)?;
+            let rest = &loaded.value()[offset..];
+            let shared = pivot.iter().zip(rest).take_while(|(a, b)| a == b).count();
+            let side = rest.get(shared).cmp(&pivot.get(shared));
+            // On either side, a value is the closer to the pivot the more it shares with it.
+            let rank = if side.is_gt() { !shared } else { shared };
+            let window = rest[shared..rest.len().min(shared + width)].to_vec();
+            windows.push(((side, rank, window, shared), *record));
+        }
+        windows.sort_by(|(a, _), (b, _)| if descending { b.cmp(a) } else { a.cmp(b) });
+        let mut next = span.start;
+        for group in windows.chunk_by(|(a, _), (b, _)| a == b) {
+            let (.., window, shared) = &group[0].0;
+            if group.len() > 1 && window.len() == width {
+                ties.push((next..next + group.len(), offset + shared + width));
+            }
+            for (_, record) in group {
+                records[next] = record;
+                next += 1;
+            }
+        }
+    }
+    Ok(())
+}
