@@ -12,6 +12,7 @@ use std::time::Duration;
 use crate::api::command::Request;
 use crate::api::response::CommandResponse;
 use crate::config::MemberConfig;
+use crate::mvcc::values::batch;
 use crate::raft::disk_op::DiskReply;
 use crate::raft::log_compaction::LogCompaction;
 use crate::raft::log_storage::LogStorage;
@@ -268,8 +269,9 @@ impl Member {
 
     fn handle_disk_reply(&mut self, call: u64, reply: DiskReply) {
         if let DiskReply::Values(records) = &reply {
-            let damaged = records.iter().filter(|it| it.is_evicted());
-            damaged.for_each(|it| self.storage.value_repair.handle_damage(it.clone()));
+            for damaged in batch::unloaded(records) {
+                self.storage.value_repair.handle_damage(damaged);
+            }
         }
         let cx = &self.cx;
         cx.executor

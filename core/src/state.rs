@@ -41,6 +41,7 @@ mod values;
 #[cfg(feature = "simulation")]
 pub mod whole;
 
+pub use charge::PUT_BYTES_MIN;
 pub use digest::Digest;
 pub(crate) use digest::StateHasher;
 pub(crate) use large_delete::LargeDelete;

@@ -18,7 +18,7 @@ mod view_queue;
 mod watcher;
 
 pub use config::HubConfig;
-pub use hub::{Hub, Next, StreamKey};
+pub use hub::{Hub, INVALID_WATCH_ID, Next, StreamKey};
 pub use response::{Content, Events, Response};
 pub use streams::{StreamEnd, ViewSource, WatchStreams};
 pub use view_queue::ViewQueue;

@@ -11,7 +11,6 @@ use crate::config::MemberConfig;
 use crate::member::{Member, Recovered};
 use crate::mvcc::history::History;
 use crate::mvcc::keyspace::KeyspaceBuilder;
-use crate::mvcc::values::file_set::take_batch;
 use crate::mvcc::{FileSet, Record, View};
 use crate::raft::RecoveredLog;
 use crate::raft::layout::{self, Layout};
@@ -163,12 +162,8 @@ impl Base {
 fn evicted_values(view: View) -> impl Iterator<Item = Vec<u8>> {
     let mut last = None;
     std::iter::from_fn(move || {
-        let evicted = view
-            .retained_after(last.as_ref())
-            .filter(|it| it.is_evicted());
-        let mut batch = take_batch(evicted.cloned(), checkpoint::PAYLOAD_BYTES);
+        let batch = view.load_after(last.as_ref(), checkpoint::PAYLOAD_BYTES);
         last = Some(batch.last()?.clone());
-        view.files.load_intact(&mut batch);
         Some(value_frame(VALUES, &batch))
     })
 }

@@ -85,7 +85,7 @@ pub(crate) fn find<'a>(
             target: SortTarget::Value,
             descending,
             ..
-        } if records.iter().any(|it| it.is_evicted()) => {
+        } if value_order::needs_files(&records) => {
             value_order::sort(view, &mut records, descending, work)?;
         }
         _ => order.sort(&mut records),

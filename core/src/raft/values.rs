@@ -7,6 +7,7 @@ use super::disk_op::{DiskOp, DiskReply, Read};
 use super::network::{Reply, Request};
 use super::outbox::SharedOutbox;
 use super::rpc::Call;
+use crate::mvcc::values::batch;
 use crate::mvcc::{FileSet, Record};
 
 /// Replaces evicted records with loaded ones. Returns whether none is left, which means that no value is damaged.
@@ -15,7 +16,7 @@ pub(crate) async fn load(
     files: &Arc<FileSet>,
     records: &mut [Record],
 ) -> bool {
-    let evicted = Vec::from_iter(records.iter().filter(|it| it.is_evicted()).cloned());
+    let evicted = batch::unloaded(records);
     if evicted.is_empty() {
         return true;
     }
@@ -23,12 +24,10 @@ pub(crate) async fn load(
         .borrow_mut()
         .call_disk(|call| DiskOp::Read(call, Read::Values(Arc::clone(files), evicted)));
     if let Ok(DiskReply::Values(loaded)) = reply.await {
-        let places = records.iter_mut().filter(|it| it.is_evicted());
-        places
-            .zip(loaded)
-            .for_each(|(place, record)| *place = record);
+        let pairs = batch::places(records).zip(loaded);
+        pairs.for_each(|(place, record)| *place = record);
     }
-    !records.iter().any(Record::is_evicted)
+    batch::unloaded(records).is_empty()
 }
 
 /// Asks the peers in turn for the values of the evicted records. A value is taken only if it matches its checksum.
@@ -39,15 +38,15 @@ pub(crate) async fn fetch(
     timeout: Duration,
 ) {
     for peer in peers {
-        let wanted = Vec::from_iter(records.iter().filter(|it| it.is_evicted()).cloned());
+        let wanted = batch::unloaded(records);
         if wanted.is_empty() {
             return;
         }
         if let Ok(Reply::Values(found)) =
             Call::start(outbox, *peer, Request::Values(wanted), timeout).await
         {
-            let pairs = records.iter_mut().filter(|it| it.is_evicted()).zip(found);
-            pairs
+            batch::places(records)
+                .zip(found)
                 .filter(|(own, found)| **own == *found)
                 .for_each(|(own, found)| *own = found);
         }

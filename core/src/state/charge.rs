@@ -14,6 +14,9 @@ use crate::mvcc::{Record, View};
 /// Charged for a put in addition to its key and value, in bytes.
 const PUT_OVERHEAD_BYTES: u64 = 256;
 
+/// The charge of the smallest put, in bytes.
+pub const PUT_BYTES_MIN: u64 = PUT_OVERHEAD_BYTES + 1;
+
 /// The bytes that a request may add to `view`. A request with a charge of 0 is never rejected for lack of space.
 pub(super) fn of(request: &Request, view: &View) -> u64 {
     match request {

@@ -18,7 +18,7 @@
 use std::collections::VecDeque;
 use std::fmt;
 
-use crate::mvcc::values::file_set::take_batch;
+use crate::mvcc::values::take_batch;
 use crate::mvcc::{Record, Store, View};
 
 mod decoder;

@@ -534,7 +534,7 @@ fn key_of(index: usize) -> u32 {
 }
 
 /// The watch id in responses that belong to no watcher.
-const INVALID_WATCH_ID: i64 = -1;
+pub const INVALID_WATCH_ID: i64 = -1;
 const EMPTY_RANGE: &str = "mvcc: watcher range is empty";
 const DUPLICATE_ID: &str = "mvcc: duplicate watch ID provided on the WatchStream";
 const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted";

@@ -34,14 +34,24 @@ pub fn allow_huge_pages() {
 
 /// Allows huge pages if the process has grown enough.
 pub fn follow_growth() {
-    let anonymous_bytes = || {
-        let status = std::fs::read_to_string("/proc/self/status").ok()?;
-        let kib = status.split_once("RssAnon:")?.1.split_whitespace().next()?;
-        Some(kib.parse::<u64>().ok()? << 10)
+    let has_grown = || {
+        let [kib] = process_status(["RssAnon:"]);
+        kib.is_none_or(|it| it << 10 >= HUGE_PAGES_FROM_BYTES)
     };
-    if IS_AVOIDING.load(Relaxed) && anonymous_bytes().is_none_or(|it| it >= HUGE_PAGES_FROM_BYTES) {
+    if IS_AVOIDING.load(Relaxed) && has_grown() {
         allow_huge_pages();
     }
+}
+
+/// The numbers in lines of `/proc/self/status` such as `VmRSS:     26412 kB`, or `None` where the system has no such line.
+pub fn process_status<const N: usize>(fields: [&str; N]) -> [Option<u64>; N] {
+    // The file begins with the name of the process, which need not be valid UTF-8.
+    let status = std::fs::read("/proc/self/status").unwrap_or_default();
+    let status = String::from_utf8_lossy(&status);
+    fields.map(|field| {
+        let rest = status.lines().find_map(|it| it.strip_prefix(field))?;
+        rest.split_whitespace().next()?.parse().ok()
+    })
 }
 
 /// Returns free pages to the system. mimalloc does that by itself only while some thread allocates.

@@ -13,16 +13,15 @@ use crate::commands;
 pub(crate) fn usage(group: Option<&str>) -> String {
     let root = commands::definition();
     let names = root.get_subcommands().map(Command::get_name);
-    config::usage(group, &Vec::from_iter(names))
+    let names = Vec::from_iter(names).join(", ");
+    config::usage(group, &format!("Commands: {names}.\n"))
 }
 
 /// The output of `metastore help`: the usage, followed by a summary of each command.
 pub(crate) fn overview() -> String {
     let lines = leaves(&commands::definition()).into_iter();
     let lines = lines.map(|(path, about)| format!("  {path:<18} {about}\n"));
-    let text = usage(None);
-    let (flags, _names) = text.rsplit_once("Commands:").unwrap_or((&text, ""));
-    format!("{flags}\nCommands:\n{}", String::from_iter(lines))
+    config::usage(None, &format!("\nCommands:\n{}", String::from_iter(lines)))
 }
 
 /// The output of `--generate=KIND`, where the kind is a shell or `man`.

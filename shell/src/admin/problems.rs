@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use indicatif::{BinaryBytes, DecimalBytes};
+use metastore_core::state::PUT_BYTES_MIN;
 use metastore_proto::metastorepb::{Alarm, MemberStatus, OverviewResponse, PrefixUsage, Problem};
 
 use super::certificates::expiry;
@@ -16,9 +17,6 @@ const LEADER_CHANGES_MAX: u64 = 5;
 
 /// So many slow or failed requests in five minutes happen at any change of leaders.
 const SLOW_REQUESTS_MAX: u64 = 100;
-
-/// The charge of the smallest put, in bytes.
-const PUT_BYTES_MIN: u64 = 257;
 
 /// The command looks the revision up when it runs, because the deletes before it must be included.
 const COMPACTION: &str =

@@ -15,6 +15,7 @@ use tokio::time::{Instant, sleep};
 use super::{ids, srv};
 use crate::config::{Config, Discovery, DiscoveryService, Url};
 use crate::logging::rate_limit::LogRateLimit;
+use crate::peers::local_task;
 use crate::tls;
 
 pub(super) type Members = BTreeMap<String, Vec<Url>>;
@@ -54,10 +55,7 @@ fn ask_service(config: &Config, service: &DiscoveryService) -> Result<Members> {
         connect_timeout: service.timeout,
         flag_prefix: FLAG_PREFIX,
     };
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()?;
-    runtime.block_on(async {
+    local_task::block_on(async {
         let client = Client::new(service.endpoints.clone(), options);
         let mut log_limit = LogRateLimit::default();
         loop {
@@ -72,7 +70,7 @@ fn ask_service(config: &Config, service: &DiscoveryService) -> Result<Members> {
             }
             sleep(POLL_INTERVAL).await;
         }
-    })
+    })?
 }
 
 /// Registers this member, unless it is registered already, and waits for the others.

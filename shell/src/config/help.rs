@@ -15,8 +15,8 @@ const COMMON: [&str; 9] = [
     "key-file",
 ];
 
-/// The flags of one group or of `all`. For anything else, one screen with the common ones.
-pub fn usage(group: Option<&str>, commands: &[&str]) -> String {
+/// The flags of one group or of `all`. For anything else, one screen with the common ones, followed by `commands`.
+pub fn usage(group: Option<&str>, commands: &str) -> String {
     let is_wanted =
         |name: &str| group.is_some_and(|it| it == "all" || it.eq_ignore_ascii_case(name));
     let mut text = String::new();
@@ -40,8 +40,7 @@ pub fn usage(group: Option<&str>, commands: &[&str]) -> String {
         .iter()
         .map(|(name, _)| name.to_lowercase() + ", ")
         .collect();
-    let commands = commands.join(", ");
-    format!("{USAGE}\n{common}\n{SOURCES}\nGroups: {groups}all.\nCommands: {commands}.\n")
+    format!("{USAGE}\n{common}\n{SOURCES}\nGroups: {groups}all.\n{commands}")
 }
 
 /// What a flag does, with its default.

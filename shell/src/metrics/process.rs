@@ -28,22 +28,15 @@ pub(crate) fn read_process() {
         OPEN_FDS.set(count);
     }
 
-    // The file begins with the name of the process, which need not be valid UTF-8.
-    let status = fs::read("/proc/self/status").unwrap_or_default();
-    let status = String::from_utf8_lossy(&status);
-    for (gauge, field, unit) in [
-        (&RESIDENT_BYTES, "VmRSS:", 1024),
-        (&VIRTUAL_BYTES, "VmSize:", 1024),
-        (&THREADS, "Threads:", 1),
-    ] {
-        if let Some(number) = number_of(field, &status) {
-            gauge.set(number * unit);
+    let numbers = metastore_allocator::process_status(["VmRSS:", "VmSize:", "Threads:"]);
+    let gauges = [
+        (&RESIDENT_BYTES, 1024),
+        (&VIRTUAL_BYTES, 1024),
+        (&THREADS, 1),
+    ];
+    for ((gauge, unit), number) in gauges.into_iter().zip(numbers) {
+        if let Some(number) = number {
+            gauge.set(number.cast_signed() * unit);
         }
     }
-}
-
-/// Parses a line such as `VmRSS:     26412 kB`.
-fn number_of(field: &str, status: &str) -> Option<i64> {
-    let rest = status.lines().find_map(|it| it.strip_prefix(field))?;
-    rest.split_whitespace().next()?.parse().ok()
 }

@@ -10,56 +10,55 @@ use parking_lot::Mutex;
 use super::tunnel::WantedTunnels;
 use crate::overload::Distance;
 
-/// The start of the current connection to each member. Clones share the same data.
+/// The current connection to each member. Clones share the same data.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct PeerConnectivity {
-    since: Arc<Mutex<BTreeMap<u64, Instant>>>,
-    round_trips: Arc<Mutex<BTreeMap<u64, Duration>>>,
-    /// The members that this one reaches through tunnels.
-    tunnels: Arc<Mutex<BTreeMap<u64, WantedTunnels>>>,
+    links: Arc<Mutex<BTreeMap<u64, Link>>>,
     /// The longest round trip to a connected member.
     pub(crate) distance: Distance,
+}
+
+#[derive(Debug, Default)]
+struct Link {
+    since: Option<Instant>,
+    round_trip: Duration,
+    /// Set if this member reaches the other one through a tunnel.
+    tunnels: Option<WantedTunnels>,
 }
 
 impl PeerConnectivity {
     /// Records that there is a connection. Replacing one connection with another does not count as an interruption.
     pub(super) fn connected(&self, id: u64) {
-        self.since.lock().entry(id).or_insert_with(Instant::now);
+        let mut links = self.links.lock();
+        let link = links.entry(id).or_default();
+        link.since.get_or_insert_with(Instant::now);
     }
 
     /// Records that there is no longer a connection.
     pub(super) fn disconnected(&self, id: u64) {
-        self.since.lock().remove(&id);
-        self.round_trips.lock().remove(&id);
-        self.set_tunnels(id, None);
-        self.update_distance();
+        let mut links = self.links.lock();
+        links.remove(&id);
+        self.update_distance(&links);
     }
 
     pub(super) fn set_tunnels(&self, id: u64, tunnels: Option<WantedTunnels>) {
-        let mut all = self.tunnels.lock();
-        all.remove(&id);
-        all.extend(tunnels.map(|it| (id, it)));
+        self.links.lock().entry(id).or_default().tunnels = tunnels;
     }
 
     /// Where to ask for a tunnel, if the current connection to this member is one.
     pub(super) fn tunnels(&self, id: u64) -> Option<WantedTunnels> {
-        self.tunnels.lock().get(&id).cloned()
+        self.links.lock().get(&id)?.tunnels.clone()
     }
 
     pub(super) fn set_round_trip(&self, id: u64, round_trip: Duration) {
-        self.round_trips.lock().insert(id, round_trip);
-        self.update_distance();
+        let mut links = self.links.lock();
+        links.entry(id).or_default().round_trip = round_trip;
+        self.update_distance(&links);
     }
 
-    fn update_distance(&self) {
-        self.distance.set(
-            self.round_trips
-                .lock()
-                .values()
-                .copied()
-                .max()
-                .unwrap_or_default(),
-        );
+    fn update_distance(&self, links: &BTreeMap<u64, Link>) {
+        let longest = links.values().map(|it| it.round_trip).max();
+        self.distance.set(longest.unwrap_or_default());
     }
 
     /// How this member is connected to another one.
@@ -68,9 +67,9 @@ impl PeerConnectivity {
     }
 
     fn at(&self, id: u64, now: Instant) -> Contact {
-        match self.since.lock().get(&id) {
+        match self.links.lock().get(&id).and_then(|it| it.since) {
             None => Contact::None,
-            Some(since) if now.saturating_duration_since(*since) < HEALTHY_AFTER => Contact::Fresh,
+            Some(since) if now.saturating_duration_since(since) < HEALTHY_AFTER => Contact::Fresh,
             Some(_) => Contact::Lasting,
         }
     }

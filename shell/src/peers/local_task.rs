@@ -35,11 +35,7 @@ impl Drop for LocalTask {
 /// Runs a test that spawns such tasks.
 #[cfg(test)]
 pub(super) fn on_one_thread(test: impl Future<Output = ()>) {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .expect("a runtime");
-    tokio::task::LocalSet::new().block_on(&runtime, test);
+    block_on(test).expect("a runtime");
 }
 
 /// Runs a future on this thread, and then drops the tasks that it has spawned.

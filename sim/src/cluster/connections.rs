@@ -16,6 +16,7 @@ use madsim::time::sleep;
 use metastore_checkers::Failure;
 use metastore_checkers::connections::MessageOrder;
 use metastore_core::member::Input;
+use metastore_core::peers::TUNNEL_AFTER;
 use metastore_core::peers::frame::{self, FrameDecoder};
 use metastore_core::peers::send_queue::{Health, QueueLimits, SendQueue};
 use metastore_core::raft::PeerMessage;
@@ -30,8 +31,6 @@ use crate::runner::trace::now;
 
 /// The pause between two attempts to connect, as on a server.
 const ATTEMPT_PAUSE: Duration = Duration::from_millis(80);
-/// How long a server dials before it asks for a tunnel.
-const TUNNEL_AFTER: Duration = Duration::from_millis(200);
 /// The bytes that pass a bottleneck at a time.
 const PACKET_BYTES: usize = 2000;
 /// A task that was woken has run after this time.

@@ -14,7 +14,7 @@ use crate::member::context::Context;
 use crate::member::{Output, Report, Stop};
 use crate::mvcc::Record;
 use crate::mvcc::record::Position;
-use crate::mvcc::values::file_set::take_batch;
+use crate::mvcc::values::take_batch;
 use crate::raft::network::{Network, Reply};
 use crate::raft::{metrics, snapshot_send, values};
 

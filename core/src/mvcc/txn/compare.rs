@@ -7,6 +7,7 @@ use metastore_proto::etcdserverpb::compare::{CompareResult, CompareTarget, Targe
 
 use crate::api::error::KvError;
 use crate::api::key::KeyRange;
+use crate::mvcc::values::value_order;
 use crate::mvcc::work::Work;
 use crate::mvcc::{INLINE_BYTES_MAX, Record, View};
 
@@ -22,16 +23,23 @@ pub(super) fn holds(view: &View, compare: &Compare, work: &mut Work) -> Result<b
             continue;
         }
         exists = true;
-        let is_true = match record.is_evicted() && compare.target == CompareTarget::Value as i32 {
-            true => matches(evicted_order(view, record, compare, work)?, compare),
-            false => holds_for(Some(record), compare),
+        let is_true = match compare.target == CompareTarget::Value as i32 {
+            true => {
+                let (given, end) = (given_value(compare), &compare.range_end);
+                matches(
+                    value_order::compare(view, record, given, end, work)?,
+                    compare,
+                )
+            }
+            false => number_holds(Some(record), compare),
         };
         if !is_true {
             return Ok(false);
         }
     }
     // A missing key has no value, so any comparison of its value is false, even "not equal".
-    let zeros_hold = || compare.target != CompareTarget::Value as i32 && holds_for(None, compare);
+    let zeros_hold =
+        || compare.target != CompareTarget::Value as i32 && number_holds(None, compare);
     Ok(exists || zeros_hold())
 }
 
@@ -47,34 +55,14 @@ fn scan_cost(record: &Record, compare: &Compare, counts_whole_values: bool) -> u
     Work::SCAN + Work::for_bytes(bytes as u64)
 }
 
-fn holds_for(record: Option<&Record>, compare: &Compare) -> bool {
+fn number_holds(record: Option<&Record>, compare: &Compare) -> bool {
     let ordering = match CompareTarget::try_from(compare.target) {
-        Ok(CompareTarget::Value) => record
-            .map_or(&[][..], Record::value)
-            .cmp(given_value(compare)),
         Ok(target) => record
             .map_or(0, |record| stored(record, target))
             .cmp(&given(compare, target)),
         Err(_) => Ordering::Equal,
     };
     matches(ordering, compare)
-}
-
-/// How the value of an evicted record compares with the one in the request.
-fn evicted_order(
-    view: &View,
-    record: &Record,
-    compare: &Compare,
-    work: &mut Work,
-) -> Result<Ordering, KvError> {
-    let given = given_value(compare);
-    match &mut work.compared {
-        Some(compared) => {
-            let rest = KeyRange::new(record.key(), &compare.range_end);
-            compared.order(record, given, view.newest_retained(rest))
-        }
-        None => Ok(work.load(view, record)?.value().cmp(given)),
-    }
 }
 
 fn given_value(compare: &Compare) -> &[u8] {

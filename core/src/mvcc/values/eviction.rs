@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::file_set::{FileSet, take_batch};
+use super::file_set::FileSet;
 use crate::api::key::KeyRange;
 use crate::mvcc::history::History;
 use crate::mvcc::record::{Position, Record};
@@ -192,16 +192,11 @@ impl Store {
     pub fn load_all(&mut self) {
         let (mut last, mut has_evicted) = (None, false);
         loop {
-            let evicted = self
-                .view
-                .retained_after(last.as_ref())
-                .filter(|it| it.is_evicted());
-            let mut batch = take_batch(evicted.cloned(), BATCH_BYTES);
+            let batch = self.view.load_after(last.as_ref(), BATCH_BYTES);
             last = batch.last().cloned();
             if last.is_none() {
                 break;
             }
-            self.view.files.load_intact(&mut batch);
             has_evicted |= batch.iter().any(Record::is_evicted);
             batch.into_iter().for_each(|it| self.replace(it));
         }

@@ -212,7 +212,7 @@ impl FileSet {
     /// # Errors
     /// Stops at the first value that cannot be read. Others may have been loaded.
     pub fn load(&self, records: &mut [Record], wait: Wait) -> Result<(), ValueError> {
-        let mut places = Vec::from_iter(records.iter_mut().filter(|it| it.is_evicted()));
+        let mut places = Vec::from_iter(super::batch::places(records));
         let evicted = Vec::from_iter(places.iter().map(|it| Record::clone(it)));
         self.read(&evicted, wait, |index, value| {
             *places[index] = evicted[index].with_value(value)
@@ -246,6 +246,12 @@ impl FileSet {
         let locations = locations.collect();
         set.table.insert(locations, |_| {});
         set
+    }
+
+    /// Whether the value of each evicted record of `view` is in one of these files.
+    pub fn has_values_of(&self, view: &View) -> bool {
+        let mut evicted = view.held().filter(|it| it.is_evicted());
+        evicted.all(|it| self.table.get(it.position()).is_some())
     }
 
     /// Verifies all files, and describes the broken ones.
@@ -316,19 +322,6 @@ impl FileSet {
                 .map(|(_, it)| it.id.bytes)
                 .sum::<u64>()
     }
-}
-
-/// Takes records until they have `bytes` with their values. The result is empty only if there are no more records.
-pub fn take_batch(records: impl Iterator<Item = Record>, bytes: usize) -> Vec<Record> {
-    let (mut batch, mut taken) = (Vec::new(), 0);
-    for record in records {
-        taken += record.loaded_len();
-        batch.push(record);
-        if taken >= bytes {
-            break;
-        }
-    }
-    batch
 }
 
 impl Damage {

@@ -1,9 +1,12 @@
-//! Sorts records by values that may not fit into memory together.
+//! Compares and sorts records by values that may not fit into memory together.
 //!
-//! This is a most-significant-digit radix sort. It orders the records by where each value departs from the first one, and by
+//! The sort is a most-significant-digit radix sort. It orders the records by where each value departs from the first one, and by
 //! a window from there on. It then does the same with each group of ties. So equal values are read only once.
 
+use std::cmp::Ordering;
+
 use crate::api::error::KvError;
+use crate::api::key::KeyRange;
 use crate::mvcc::record::Record;
 use crate::mvcc::view::View;
 use crate::mvcc::work::Work;
@@ -11,6 +14,29 @@ use crate::sizes::Size;
 
 /// The memory of all windows of one pass, in bytes.
 const WINDOWS_BYTES: usize = 4 << 20;
+
+/// How the value of `record` compares with `given`. The keys up to `range_end` are compared next.
+pub(crate) fn compare(
+    view: &View,
+    record: &Record,
+    given: &[u8],
+    range_end: &[u8],
+    work: &mut Work,
+) -> Result<Ordering, KvError> {
+    match &mut work.compared {
+        _ if !record.is_evicted() => Ok(record.value().cmp(given)),
+        Some(compared) => {
+            let rest = KeyRange::new(record.key(), range_end);
+            compared.order(record, given, view.newest_retained(rest))
+        }
+        None => Ok(work.load(view, record)?.value().cmp(given)),
+    }
+}
+
+/// Whether only [`sort`] can order these records, because a value is not in memory.
+pub(crate) fn needs_files(records: &[&Record]) -> bool {
+    records.iter().any(|it| it.is_evicted())
+}
 
 /// Sorts `records` by value. Equal ones keep their order.
 pub(crate) fn sort(

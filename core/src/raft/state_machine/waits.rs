@@ -14,8 +14,8 @@ use super::{StateMachine, StateMachineData};
 use crate::api::command::Request;
 use crate::api::error::NoResponse;
 use crate::mvcc::Record;
-use crate::mvcc::values::file_set::take_batch;
 use crate::mvcc::values::missing_values::{MissingValues, Purpose};
+use crate::mvcc::values::take_batch;
 use crate::raft::types::{Entry, Snapshot, TypeConfig};
 use crate::raft::values;
 

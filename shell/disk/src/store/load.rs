@@ -116,10 +116,7 @@ impl<F: Files> StoreFiles<F> {
         let (mut set, view) = (writer.finish()?, store.view());
         (set.revision, set.inline_bytes) = (store.revision(), manifest.inline_bytes as usize);
         set.retain_values_of(&view);
-        if view
-            .held()
-            .any(|it| it.is_evicted() && set.table.get(it.position()).is_none())
-        {
+        if !set.has_values_of(&view) {
             return Err(damaged(&file.path)(DecodeError::Malformed {
                 offset: 0,
                 reason: "a value is in none of its files",

@@ -1,6 +1,6 @@
 //! The scrub: reads every value that is in a file, a few at a time, to find damage before a client or an entry does.
 
-use metastore_core::mvcc::values::file_set::take_batch;
+use metastore_core::mvcc::values::take_batch;
 use metastore_core::mvcc::{Record, ValueError, View, Wait};
 
 /// A pass over the values in key order. It holds no view, so each step may use the newest one.

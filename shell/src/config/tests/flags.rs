@@ -207,11 +207,11 @@ fn arguments_have_to_be_utf8() {
 
 #[test]
 fn help_lists_every_flag_unless_an_error_comes_before_it() {
-    assert!(usage(None, &[]).lines().count() <= 24);
+    assert!(usage(None, "Commands: none.\n").lines().count() <= 24);
     for args in ["-h=all", "--help=all", "--name m1 -help=all x"] {
         match run(args, &["ETCD_NAME=m2"]).map(|startup| startup.action) {
             Ok(Action::Help(group)) => {
-                let text = usage(group.as_deref(), &[]);
+                let text = usage(group.as_deref(), "");
                 for flag in flag_table::flags() {
                     assert!(
                         text.contains(&format!("  --{}", flag.name)),

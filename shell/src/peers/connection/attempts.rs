@@ -10,6 +10,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use metastore_core::peers::TUNNEL_AFTER;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
@@ -37,9 +38,6 @@ const ATTEMPTS_MAX: usize = 12;
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Timeouts grow with the pauses, so that an attempt can succeed on any link.
 const TIMEOUT_PAUSES: u32 = 10;
-
-/// How long attempts fail before the member is asked for a tunnel, in addition to three round trips.
-const TUNNEL_AFTER: Duration = Duration::from_millis(200);
 
 /// How long attempts fail before that is logged: members do not start at the same moment.
 const UNLOGGED_FAILURE_MAX: Duration = Duration::from_secs(2);

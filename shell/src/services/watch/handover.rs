@@ -8,7 +8,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use metastore_core::watch::{Content, Response};
+use metastore_core::watch::{Content, INVALID_WATCH_ID, Response};
 
 use crate::overload::Call;
 use crate::services::watch_streams::WatchStream;
@@ -16,9 +16,6 @@ use crate::services::watch_streams::WatchStream;
 /// There is no notification while a watcher waits for a future revision. So it is asked for only so often.
 const ATTEMPTS_MAX: u32 = 10;
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
-
-/// The watch id of a notification for the whole stream.
-const ALL_WATCHERS: i64 = -1;
 
 pub(super) struct Handover {
     next_attempt: BoxFuture<'static, ()>,
@@ -49,7 +46,7 @@ impl Handover {
     /// Records that the stream is sending this response.
     pub(super) fn sends(&mut self, response: &Response) {
         self.is_done |= self.attempts > 0
-            && response.watch_id == ALL_WATCHERS
+            && response.watch_id == INVALID_WATCH_ID
             && matches!(response.content, Content::Progress);
     }
 
