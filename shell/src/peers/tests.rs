@@ -497,7 +497,7 @@ fn connections_of_non_members_do_not_keep_members_out() {
 }
 
 async fn connect_as_non_member(from: u64, url: &crate::config::Url) -> dial::AcceptedStream {
-    let accepted = connect_as(from, 0, url).await;
+    let accepted = connect_as(from, from, url).await;
     accepted.expect("a sender that joins is accepted")
 }
 

@@ -35,7 +35,7 @@ pub struct Replayed {
     pub entries: VecDeque<(u64, Vec<u8>)>,
     /// Whether the process stopped cleanly. Then nothing can be missing at the end.
     pub closed_cleanly: bool,
-    /// Whether `entries` is empty because they exceed the limit of [`Replay::within`].
+    /// Whether `entries` has only the first ones, because they exceed the limit of [`Replay::within`].
     pub is_too_long: bool,
 }
 
@@ -101,7 +101,7 @@ impl Replay {
         }
     }
 
-    /// Copies no entry if their payloads have more than so many bytes.
+    /// Copies entries only until their payloads have so many bytes.
     #[must_use]
     pub fn within(self, bytes_left: u64) -> Self {
         Self { bytes_left, ..self }
@@ -173,7 +173,7 @@ impl Replay {
                 self.bytes_left = left;
                 self.replayed.entries.push_back((index, payload.to_vec()));
             }
-            None => (self.replayed.is_too_long, self.replayed.entries) = (true, VecDeque::new()),
+            None => self.replayed.is_too_long = true,
         }
         Ok(())
     }

@@ -121,6 +121,7 @@ fn run_client(server: &ServerProcess, seed: u64) -> Calls {
 }
 
 #[tokio::test]
+#[ignore = "takes two minutes of CPU time, so CI runs it"]
 async fn no_requests_exhaust_a_small_member_with_a_large_store() {
     let (server, seed) = (
         start_with(KEYS).await,
