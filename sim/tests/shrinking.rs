@@ -94,7 +94,7 @@ fn a_story_shows_the_cause_of_the_failure_that_the_run_has_without_it() {
         ("8", "renews-anywhere", "(renew lease "),
         ("2", "loses-watch-responses", "receives from m"),
         ("1", "vote-not-durable", " votes for m"),
-        ("1", "checkpoint-without-leases", "wrote a checkpoint"),
+        ("2", "checkpoint-without-leases", "wrote a checkpoint"),
         ("4", "drops-responses", " asks m"),
     ] {
         let run = |how| text(&sim(&[seed, "--inject", fault, how]));
