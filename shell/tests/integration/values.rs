@@ -337,6 +337,7 @@ async fn a_cluster_repairs_the_damage_that_a_read_an_entry_or_the_scrub_finds() 
 }
 
 #[tokio::test]
+#[ignore = "takes over ten seconds of CPU time, so CI runs it"]
 async fn value_files_that_are_truncated_during_a_scrub_are_repaired_without_its_long_pause() {
     let mut cluster = Cluster::of(3, &[NO_BUDGET]);
     cluster.start();

@@ -191,6 +191,7 @@ async fn old_volumes_keep_their_keys_although_their_last_write_equals_that_of_th
 }
 
 #[tokio::test]
+#[ignore = "takes over ten seconds of CPU time, so CI runs it"]
 async fn old_volumes_keep_a_role_that_they_added_after_a_force() {
     old_volumes_keep_what_they_wrote_after_a_force(async |member| {
         writes(member, "a").await;

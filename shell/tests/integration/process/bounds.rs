@@ -170,6 +170,7 @@ async fn watchers_that_stall_on_large_values_do_not_fill_the_memory() {
 }
 
 #[tokio::test]
+#[ignore = "takes over ten seconds of CPU time, so CI runs it"]
 async fn a_json_watch_sends_a_line_that_is_larger_than_the_memory() {
     const KEYS: usize = 2200;
     let server = start_with(KEYS).await;

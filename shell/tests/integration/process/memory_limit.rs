@@ -154,6 +154,7 @@ fn start_full(server: &mut ServerProcess) {
 }
 
 #[test]
+#[ignore = "takes over ten seconds of CPU time, so CI runs it"]
 fn a_store_that_fills_its_memory_can_be_read_restarted_and_emptied() {
     let mut server = ServerProcess::metastore(&["--quota-backend-bytes=-1"]);
     server.limit_memory(LIMIT);
@@ -266,6 +267,7 @@ fn small_keys_that_fill_the_memory_can_be_deleted_at_once() {
 /// The memory of a quorum sets the limit, also while a member is down. A member that has as much must be able to start with its
 /// data, and to receive a snapshot beside it.
 #[test]
+#[ignore = "takes over ten seconds of CPU time, so CI runs it"]
 fn a_cluster_stores_no_more_than_a_quorum_can_hold() {
     let flags = [
         "--quota-backend-bytes=-1",

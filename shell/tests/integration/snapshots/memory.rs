@@ -20,6 +20,7 @@ fn limited(folder: &Folder, limit: usize, arguments: &str) -> std::process::Comm
 }
 
 #[tokio::test]
+#[ignore = "takes over ten seconds of CPU time, so CI runs it"]
 async fn a_store_larger_than_memory_reaches_a_follower_and_a_restored_member() {
     let value = |number: usize| format!("{number:08}").repeat(MIB / 8);
     let mut cluster = Cluster::of(3, &[]);
@@ -66,6 +67,7 @@ async fn a_store_larger_than_memory_reaches_a_follower_and_a_restored_member() {
 }
 
 #[tokio::test]
+#[ignore = "takes over ten seconds of CPU time, so CI runs it"]
 async fn a_restore_and_a_start_whose_keys_cannot_fit_into_memory_refuse_with_the_figures() {
     let (folder, mut server) = (Folder::new(), started(&program_under_test(), &[]));
     for number in 0..170 {

@@ -98,6 +98,7 @@ async fn disks_that_fill_together_keep_their_members_and_deletes_free_them() {
 }
 
 #[tokio::test]
+#[ignore = "takes over ten seconds of CPU time, so CI runs it"]
 async fn a_member_whose_disk_the_store_has_filled_returns_when_the_store_is_emptied() {
     let cluster = start(1);
     let (short, other) = (&cluster.members[0], &cluster.members[1]);
