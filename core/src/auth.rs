@@ -14,6 +14,7 @@ pub mod token;
 pub use access::Access;
 pub(crate) use encoding::EncodedAuth;
 pub(crate) use interval_set::IntervalSet;
+pub(crate) use store::has_valid_range;
 pub use store::{AuthStore, ROOT};
 pub use stored::StoredAuth;
 

@@ -7,6 +7,7 @@
 //! The formats and the rules of apply are those of etcd 3.5 to 3.7 (`server/storage/wal`, `server/etcdserver/apply`).
 
 mod agreement;
+mod applier;
 mod entry;
 mod membership;
 mod replay;
@@ -15,6 +16,6 @@ mod tests;
 mod wal;
 
 pub use agreement::{Answer, Decision, Offer, Prepared, decide};
-pub use membership::{EtcdMember, members_after};
+pub use membership::{EtcdMember, Membership};
 pub use replay::Replay;
 pub use wal::{Log, LogPosition, WalReader};

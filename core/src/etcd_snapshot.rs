@@ -25,7 +25,7 @@ pub use database::{Contents, Database, Metadata};
 pub use export::{Export, LeaseTime};
 pub use file_chain::FileChain;
 pub use import::{Import, Imported, RevisionCheck};
-pub use raft_metadata::RaftMetadata;
+pub use raft_metadata::{RaftMetadata, Release};
 
 /// The highest revision that is accepted from a file. It leaves enough headroom for the lifetime of any cluster.
 pub const REVISION_MAX: i64 = 1 << 62;

@@ -6,7 +6,7 @@
 use std::io;
 
 use libfuzzer_sys::fuzz_target;
-use metastore_core::conversion::{LogPosition, Replay, WalReader, members_after};
+use metastore_core::conversion::{LogPosition, Membership, Replay, WalReader};
 use metastore_core::etcd_snapshot::{Metadata, RaftMetadata, RevisionCheck};
 use prost::encoding::{bytes, uint64};
 
@@ -48,12 +48,12 @@ fn message(numbers: &[u64], data: &[u8]) -> Vec<u8> {
 
 fn convert(segment: &[u8]) -> io::Result<()> {
     let (mut reader, database) = (
-        WalReader::new(LogPosition::default()),
+        WalReader::new(LogPosition::default(), 0),
         RaftMetadata::default(),
     );
     reader.read(segment, true)?;
     let log = reader.finish()?;
-    members_after(&database, &log)?;
+    Membership::of(&database, [Ok(segment.to_vec())].into_iter())?.after(&database, &log)?;
     let mut metadata = Metadata {
         storage_version: String::new(),
         compact_revision: -1,

@@ -3,6 +3,7 @@
 mod access;
 pub(crate) mod console;
 pub(crate) mod gateway;
+pub(crate) mod json_error;
 mod json_input;
 pub(crate) mod json_method;
 mod json_output;

@@ -41,6 +41,7 @@ mod early_resets;
 mod http2;
 mod http2_response;
 mod membership_monitor;
+mod one_chunk;
 mod options;
 mod router;
 mod take_over;
@@ -286,6 +287,7 @@ impl Server {
         let _monitors = shared.spawn_monitors(config, &data, wal_reader, &handle)?;
         wait_until_voting(config, identity, &handle, &shared, &stopped)?;
         let unready = wait_until_ready(config, &handle, readiness, &stopped)?;
+        disk_monitor::move_into_member(&config.data_dir, &Arc::clone(&handle.published()));
         let options = shared.connection_options(config, &peers.connectivity());
         let dispatcher = shared.into_dispatcher(config, &bootstrap, handle, peers.connectivity());
         let (clients, context) = (listeners.take_clients(config)?, &dispatcher.context);

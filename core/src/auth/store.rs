@@ -346,7 +346,7 @@ fn locks_root_out(change: &AuthChange) -> bool {
 }
 
 /// Whether a permission covers a single key, a non-empty range, or all keys from some key onwards.
-pub(super) fn has_valid_range(permission: &Permission) -> bool {
+pub(crate) fn has_valid_range(permission: &Permission) -> bool {
     let Permission { key, range_end, .. } = permission;
     !key.is_empty() && (range_end.is_empty() || range_end == b"\0" || key < range_end)
 }

@@ -17,6 +17,8 @@ use crate::api::lease::{RemainingTime, RemainingTimes};
 use crate::etcd_snapshot::invalid;
 
 const HEADER: u32 = 100;
+/// The kind of an entry that changes the membership.
+pub(super) const CONF_CHANGE: i32 = 1;
 
 #[derive(Message)]
 pub(super) struct Entry {
@@ -80,7 +82,7 @@ pub(super) fn decode(entry: &Entry) -> io::Result<Option<Change>> {
     let mut rest = &entry.data[..];
     match entry.kind {
         0 => {}
-        1 => return Ok(Some(Change::Membership(Message::decode(rest)?))),
+        CONF_CHANGE => return Ok(Some(Change::Membership(Message::decode(rest)?))),
         kind => return Err(invalid(format!("it has the unknown type {kind}"))),
     }
     let (mut header, mut request) = (Header::default(), None);

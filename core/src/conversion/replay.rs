@@ -11,24 +11,21 @@ use metastore_proto::etcdserverpb::request_op::Request as Op;
 use metastore_proto::etcdserverpb::{AlarmType, PutRequest, TxnRequest};
 
 use super::Log;
-use super::entry::{Change, Header};
-use crate::api::auth::{AuthChange, Caller, Credential};
+use super::applier::Applier;
+use super::entry::Change;
 use crate::api::command::Request;
 use crate::api::key::KeyRange;
-use crate::auth::{Access, AuthStore, IntervalSet, StoredAuth};
+use crate::auth::IntervalSet;
 use crate::etcd_snapshot::{Import, Metadata, RaftMetadata, invalid};
 use crate::mvcc::record::{PutNumbers, RecordPacker};
 use crate::mvcc::values::missing_values::for_each_put;
-use crate::mvcc::work::Work;
-use crate::mvcc::{Changes, Record, Store};
+use crate::mvcc::{Record, Store};
 use crate::storage::checkpoint::Decoder;
-
-const DEPENDS_ON_RELEASE: &str = "its result depends on the release of etcd";
 
 /// Collects from a database what a log needs, and then applies the log.
 pub struct Replay<'a> {
     log: &'a Log,
-    alarms: BTreeSet<(u64, i32)>,
+    database: &'a RaftMetadata,
     keys: IntervalSet,
     values: IntervalSet,
     leases: BTreeSet<i64>,
@@ -45,18 +42,9 @@ struct Footprint<'a> {
     leases: BTreeSet<i64>,
 }
 
-/// etcd's state machine.
-struct Applier {
-    store: Store,
-    auth: AuthStore,
-    /// Unlike ours, etcd's also counts a permission that is granted twice.
-    auth_revision: u64,
-    alarms: BTreeSet<(u64, i32)>,
-}
-
 impl<'a> Replay<'a> {
     /// `log` must follow the database that has this metadata.
-    pub fn new(database: &RaftMetadata, log: &'a Log) -> Self {
+    pub fn new(database: &'a RaftMetadata, log: &'a Log) -> Self {
         let mut footprint = Footprint::default();
         for (_, change) in &log.changes {
             if let Change::Request(_, request) = change {
@@ -69,7 +57,7 @@ impl<'a> Replay<'a> {
         };
         Self {
             log,
-            alarms: database.alarms.clone(),
+            database,
             keys: set(footprint.keys),
             values: set(footprint.values),
             leases: footprint.leases,
@@ -107,12 +95,8 @@ impl<'a> Replay<'a> {
     /// # Errors
     /// `InvalidData` if an entry cannot be applied exactly as etcd did, or if a CORRUPT alarm is left.
     pub fn apply(self, revision: i64, metadata: &mut Metadata) -> io::Result<Vec<Record>> {
-        let mut applier = Applier {
-            store: small_store(self.live.into_values(), revision, metadata)?,
-            auth: metadata.auth.clone(),
-            auth_revision: metadata.auth.revision(),
-            alarms: self.alarms,
-        };
+        let store = small_store(self.live.into_values(), revision, metadata)?;
+        let mut applier = Applier::new(store, metadata.auth.clone(), self.database);
         for (index, change) in &self.log.changes {
             if let Change::Request(header, request) = change {
                 applier
@@ -134,10 +118,7 @@ impl<'a> Replay<'a> {
             .terms()
             .map(|it| (it.id, it))
             .collect();
-        metadata.auth = AuthStore::from_stored(StoredAuth {
-            revision: applier.auth_revision,
-            ..applier.auth.to_stored()
-        });
+        metadata.auth = applier.auth();
         Ok((revision + 1..=view.revision())
             .flat_map(|it| view.records(it))
             .cloned()
@@ -201,123 +182,14 @@ impl<'a> Footprint<'a> {
             self.values
                 .extend((compare.target() == CompareTarget::Value).then_some(range));
         }
-        for operation in operations(txn) {
-            match operation {
-                Op::RequestDeleteRange(it) => self.keys.push(KeyRange::new(&it.key, &it.range_end)),
-                Op::RequestTxn(nested) => self.add_txn(nested),
-                Op::RequestPut(_) | Op::RequestRange(_) => {}
+        for operation in txn.success.iter().chain(&txn.failure) {
+            match &operation.request {
+                Some(Op::RequestDeleteRange(it)) => {
+                    self.keys.push(KeyRange::new(&it.key, &it.range_end))
+                }
+                Some(Op::RequestTxn(nested)) => self.add_txn(nested),
+                Some(Op::RequestPut(_) | Op::RequestRange(_)) | None => {}
             }
         }
     }
-}
-
-impl Applier {
-    /// A request that fails here has failed in etcd too, so its error is dropped.
-    fn apply(&mut self, header: &Header, request: &Request) -> Result<(), &'static str> {
-        if self.is_stopped_by_alarm(request)? || !self.is_permitted(header, request)? {
-            return Ok(());
-        }
-        let (store, changes) = (&mut self.store, &mut Changes::new());
-        match request {
-            Request::Put(put) => _ = store.put(put, changes),
-            Request::DeleteRange(delete) => _ = store.delete_range(delete, changes),
-            Request::Txn(txn) => {
-                _ = store.txn_with_limit(txn, changes, &mut Work::unbounded(), false)
-            }
-            Request::Compact(it) if it.revision > store.revision() => {}
-            Request::Compact(it) => {
-                store.view.compact_revision = store.compact_revision().max(it.revision)
-            }
-            Request::LeaseGrant(grant) => _ = store.grant_lease(0, grant),
-            Request::LeaseRevoke(revoke) => _ = store.revoke_lease(revoke.id, changes),
-            Request::LeaseRemaining(times) => store.record_remaining(times),
-            Request::Alarm(it) if it.is_active => {
-                _ = self.alarms.insert((it.alarm.member_id, it.alarm.kind))
-            }
-            Request::Alarm(it) => _ = self.alarms.remove(&(it.alarm.member_id, it.alarm.kind)),
-            Request::Auth(it) => it.change.iter().try_for_each(|it| self.change_auth(it))?,
-            _ => unreachable!("etcd's log has no such request"),
-        }
-        Ok(())
-    }
-
-    fn has_alarm(&self, kind: AlarmType) -> bool {
-        self.alarms.iter().any(|it| it.1 == kind as i32)
-    }
-
-    fn is_stopped_by_alarm(&self, request: &Request) -> Result<bool, &'static str> {
-        let mut has_put = false;
-        for_each_put(request, &mut |_| has_put = true);
-        Ok(match request {
-            Request::Alarm(_) | Request::Auth(_) | Request::LeaseRemaining(_) => false,
-            _ if self.has_alarm(AlarmType::Corrupt) => true,
-            _ if !self.has_alarm(AlarmType::Nospace) => false,
-            Request::Txn(txn) if has_put && !is_plain(txn) => return Err(DEPENDS_ON_RELEASE),
-            _ => has_put || matches!(request, Request::LeaseGrant(_)),
-        })
-    }
-
-    fn is_permitted(&self, header: &Header, request: &Request) -> Result<bool, &'static str> {
-        if !self.auth.is_enabled() {
-            return Ok(true);
-        }
-        let (caller, leases) = (
-            Caller::User((*header.user).into(), Credential::Certificate),
-            self.store.leases(),
-        );
-        let allows = |access| self.auth.authorize(&caller, access, leases).is_ok();
-        let may_use_keys =
-            || header.auth_revision >= self.auth_revision && allows(Access::Apply(request));
-        Ok(match request {
-            Request::Auth(_) => allows(Access::Root),
-            Request::Txn(txn) if !is_plain(txn) && !may_use_keys() => {
-                return Err(DEPENDS_ON_RELEASE);
-            }
-            Request::Put(_) | Request::DeleteRange(_) | Request::Txn(_) => may_use_keys(),
-            Request::LeaseRevoke(it) => {
-                allows(Access::Root)
-                    || may_use_keys()
-                    || leases.get(it.id).is_none_or(|it| it.keys.is_empty())
-            }
-            // etcd checks the others before it proposes them.
-            _ => true,
-        })
-    }
-
-    fn change_auth(&mut self, change: &AuthChange) -> Result<(), &'static str> {
-        let before = self.auth.revision();
-        let AuthChange::RoleGrantPermission(grant) = change else {
-            let _ = self.auth.apply(change);
-            self.auth_revision += self.auth.revision() - before;
-            return Ok(());
-        };
-        let granted = self.auth.permissions_of(&grant.name).unwrap_or_default();
-        if let Some(new) = &grant.perm {
-            let same_key = || granted.iter().filter(|it| it.key == new.key);
-            if same_key().count() > 1
-                && same_key().any(|it| it.range_end == new.range_end && it != new)
-            {
-                return Err(
-                    "its result depends on the order in which etcd stores the permissions of a role",
-                );
-            }
-        }
-        self.auth_revision += u64::from(self.auth.apply(change).is_ok());
-        Ok(())
-    }
-}
-
-fn operations(txn: &TxnRequest) -> impl Iterator<Item = &Op> {
-    txn.success
-        .iter()
-        .chain(&txn.failure)
-        .flat_map(|it| &it.request)
-}
-
-/// Whether a transaction is simple enough that its rejection here is certain to match etcd's.
-fn is_plain(txn: &TxnRequest) -> bool {
-    operations(txn).all(|it| match it {
-        Op::RequestPut(put) => put.lease == 0 && !put.prev_kv,
-        other => !matches!(other, Op::RequestTxn(_)),
-    })
 }

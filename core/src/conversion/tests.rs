@@ -1,5 +1,8 @@
 //! The WAL reader and the agreement. `shell/tests/integration/snapshots/conversion.rs` compares the replay with etcd.
 
+mod members;
+mod verdicts;
+
 use std::collections::BTreeMap;
 use std::io;
 
@@ -55,11 +58,11 @@ fn segment(records: impl IntoIterator<Item = (i64, Vec<u8>)>) -> Vec<u8> {
 
 /// The last term and index, and the number of entries to apply, after a database at term 2 and index 5.
 fn read(bytes: &[u8]) -> io::Result<(u64, u64, usize)> {
-    let mut reader = WalReader::new(LogPosition { term: 2, index: 5 });
+    let mut reader = WalReader::new(LogPosition { term: 2, index: 5 }, 5);
     reader.read(&[bytes, &[0; 4096]].concat()[..], true)?;
     reader
         .finish()
-        .map(|it| (it.last.term, it.last.index, it.unapplied()))
+        .map(|it| (it.last.term, it.last.index, it.unapplied))
 }
 
 #[test]

@@ -9,7 +9,7 @@ use prost::Message;
 use prost::encoding::decode_varint;
 use serde::{Deserialize, Serialize};
 
-use super::entry::{self, Change, Entry};
+use super::entry::{self, CONF_CHANGE, Change, Entry};
 use crate::etcd_snapshot::invalid;
 
 const SECTOR_BYTES: u64 = 512;
@@ -39,14 +39,21 @@ pub struct Log {
     pub member_id: u64,
     /// The last entry, whether or not it is committed.
     pub last: LogPosition,
-    /// What the entries after the database do, each with its index.
+    /// What the entries after the database do, each with its index. Earlier changes of the membership may precede them.
     pub(super) changes: Vec<(u64, Change)>,
+    /// The number of entries after the database that may change it.
+    pub unapplied: usize,
 }
 
 /// Reads consecutive segments, and keeps the entries that follow the database.
 pub struct WalReader {
     applied: LogPosition,
     entries: Vec<Entry>,
+    /// The changes of the membership that are wanted although the database has applied them: those after `members_index`.
+    conf_changes: Vec<Entry>,
+    members_index: u64,
+    /// The WAL has every entry after `members_index` up to this one.
+    members_read_to: u64,
     /// The term that the WAL has at the applied index. It differs if a snapshot has replaced the log.
     applied_term: Option<u64>,
     committed: u64,
@@ -82,11 +89,15 @@ pub(super) struct HardState {
 }
 
 impl WalReader {
-    /// `applied` is the last entry that the database has applied.
-    pub fn new(applied: LogPosition) -> Self {
+    /// `applied` is the last entry that the database has applied. Changes of the membership are kept from the entry after
+    /// `members_index` on, which must not be higher.
+    pub fn new(applied: LogPosition, members_index: u64) -> Self {
         Self {
             applied,
             entries: Vec::new(),
+            conf_changes: Vec::new(),
+            members_index,
+            members_read_to: members_index,
             applied_term: None,
             committed: 0,
             ids: None,
@@ -94,7 +105,7 @@ impl WalReader {
         }
     }
 
-    /// Reads the next segment. The first one must not begin after the entry that follows the database.
+    /// Reads the next segment. The first one must not begin after the entry that follows `members_index`.
     ///
     /// # Errors
     /// `InvalidData`, with the offset, for any damage but a torn write at the end of the last segment.
@@ -152,8 +163,14 @@ impl WalReader {
                 self.committed, last.index
             )));
         }
-        let mut changes = Vec::new();
-        for it in self.entries {
+        if self.members_read_to < self.applied.index {
+            return Err(invalid(format!(
+                "entry {} is missing, and no intact .snap file has the members after it",
+                self.members_read_to + 1
+            )));
+        }
+        let (mut changes, earlier) = (Vec::new(), self.conf_changes.len());
+        for it in self.conf_changes.into_iter().chain(self.entries) {
             let change = entry::decode(&it)
                 .map_err(|error| invalid(format!("entry {}: {error}", it.index)))?;
             changes.extend(change.map(|change| (it.index, change)));
@@ -162,6 +179,7 @@ impl WalReader {
             cluster_id,
             member_id,
             last,
+            unapplied: changes.len() - earlier,
             changes,
         })
     }
@@ -206,6 +224,7 @@ impl WalReader {
             .map_or(self.applied.index, |it| it.index);
         if entry.index <= self.applied.index {
             self.applied_term = (entry.index == self.applied.index).then_some(entry.term);
+            self.append_applied(entry);
         } else if entry.index - 1 == last {
             self.entries.push(entry);
         } else {
@@ -217,18 +236,21 @@ impl WalReader {
         Ok(())
     }
 
+    fn append_applied(&mut self, entry: Entry) {
+        self.conf_changes.retain(|it| it.index < entry.index);
+        if entry.index <= self.members_read_to.saturating_add(1) {
+            self.members_read_to = entry.index.max(self.members_index);
+        }
+        if entry.kind == CONF_CHANGE && entry.index > self.members_index {
+            self.conf_changes.push(entry);
+        }
+    }
+
     /// Drops the entries if they do not continue the committed entry of this term at the applied index.
     fn follow_snapshot(&mut self, term: u64) {
         if self.applied_term.replace(term).is_some_and(|it| it != term) {
             self.entries.clear();
         }
-    }
-}
-
-impl Log {
-    /// The number of entries after the database that may change it.
-    pub fn unapplied(&self) -> usize {
-        self.changes.len()
     }
 }
 

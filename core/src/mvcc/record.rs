@@ -164,12 +164,11 @@ impl Record {
     pub fn to_key_value(&self) -> KeyValue {
         KeyValue {
             value: self.value().to_vec(),
-            lease: self.lease(),
             ..self.to_key_only()
         }
     }
 
-    /// Like [`Record::to_key_value`], without value and lease.
+    /// Like [`Record::to_key_value`], without the value.
     pub fn to_key_only(&self) -> KeyValue {
         KeyValue {
             key: self.key().to_vec(),
@@ -177,7 +176,7 @@ impl Record {
             mod_revision: self.mod_revision(),
             version: self.version(),
             value: Vec::new(),
-            lease: 0,
+            lease: self.lease(),
         }
     }
 

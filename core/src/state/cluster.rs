@@ -31,10 +31,14 @@ use crate::api::history::{Fork, Forks};
 /// | 6 | 0.2 | everything else that this release has in common with 0.2.0 |
 /// | 7 | unreleased | forks record what they leave; an added member is unchecked at first; a learner cannot block a new list |
 /// | 8 | unreleased | the limits from disks and memory are those of a quorum; a member in trouble drops out; limits on compared values and on users and roles |
-pub const VERSION: u32 = 8;
+/// | 9 | unreleased | the files `identity` and `version` are in the folder `member` |
+pub const VERSION: u32 = 9;
 
 /// The cluster version of the oldest release whose data this release opens, and whose members it works with.
 pub const OLDEST_VERSION: u32 = 6;
+
+/// The first cluster version at which a member keeps all that it needs in the folder `member`. Older releases cannot open that.
+pub const MEMBER_FOLDER_SINCE: u32 = 9;
 
 /// The first cluster version with the survey's entries, and with [`ClusterState::unchecked`].
 pub(crate) const SURVEY_SINCE: u32 = 7;

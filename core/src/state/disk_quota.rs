@@ -5,6 +5,9 @@
 
 use serde::{Deserialize, Serialize};
 
+/// The disk quota of a member that cannot write checkpoints. If a quorum needs that member, this stops the puts.
+pub const NO_PUTS_QUOTA_BYTES: u64 = 1;
+
 /// The size of a file system.
 #[derive(Clone, Copy, Debug)]
 pub struct DiskSpace {

@@ -502,7 +502,8 @@ impl Hub {
         };
         watcher.quiet = false;
         let events = Events::new(parts, watcher.options.fragments);
-        let response = Response::new(id, self.tail, Content::Events(events));
+        // Some clients, such as APISIX, resume after the revision in the header. So unlike etcd's, it covers no later event.
+        let response = Response::new(id, next - 1, Content::Events(events));
         Some(self.prepare(stream, response))
     }
 

@@ -40,15 +40,26 @@ pub(crate) fn convert(config: &Config) -> Result<()> {
     let began = Instant::now();
     if !dir.is_committed() {
         // The source holds etcd's lock until the commit.
-        let _source = prepare(config, &dir)
-            .with_context(|| context() + ": cannot convert etcd's data, which are unchanged")?;
-        dir.commit().with_context(context)?;
+        let committed = prepare(config, &dir).and_then(|_source| Ok(dir.commit()?));
+        if committed.is_err()
+            && let Err(error) = dir.abandon()
+        {
+            tracing::warn!(%error, folder = %dir.folder().display(), "cannot delete the files of the conversion; delete them yourself");
+        }
+        committed.with_context(|| match dir.is_committed() {
+            true => context(),
+            false => context() + ": cannot convert etcd's data, which are unchanged",
+        })?;
     }
     let aside = dir.finish(&config.name).with_context(|| {
         context() + ": cannot complete the conversion; fix this and start again"
     })?;
     tracing::warn!(folder = %aside.display(), took = ?began.elapsed(),
         "converted etcd's data directory; etcd's files were moved aside, so delete them when you no longer need them");
+    tracing::warn!(
+        "member/snap/db is no longer a database, so turn off every tool that opens or copies it. A copy of it is not a \
+         backup, and Gardener's etcd-backup-restore deletes the data directory. See the checklist in docs/operating/conversion.md"
+    );
     Ok(())
 }
 

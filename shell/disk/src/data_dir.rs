@@ -10,10 +10,12 @@ use metastore_core::api::join::ClusterDescription;
 use metastore_core::storage::wal::WalIdentity;
 use serde::{Deserialize, Serialize};
 
+use self::layout::{IDENTITY, VERSION, check_owner, sync_dir};
 use crate::directories;
 use crate::files::{Files, Lock, RealFiles, read_whole, write_atomically};
 
 pub mod etcd;
+pub mod layout;
 mod replacement;
 #[cfg(test)]
 mod tests;
@@ -22,9 +24,9 @@ pub mod yielded;
 /// A data directory that is locked by this process until the value is dropped.
 ///
 /// ```text
-/// <data-dir>/version        the layout version, as a decimal number
-///            LOCK           locked while a process uses the directory
-///            identity       the member that owns the directory; it is written last, once all other files are
+/// <data-dir>/LOCK           locked while a process uses the directory
+///            member/version the layout version, as a decimal number
+///            member/identity the member that owns the directory; it is written last, once all other files are
 ///                           durable, so data without this file belongs to no member
 ///            member/wal/    the WAL, and the file `peers` with the ids of the other members' data directories
 ///            member/snap/   checkpoints
@@ -34,10 +36,14 @@ pub mod yielded;
 ///            yielded        the cluster to which the member has yielded, if it has
 ///            replaced-*/    the files of a former member, which are never read or deleted
 /// ```
+///
+/// At first `version` and `identity` are above `member`; see [`layout`].
 #[derive(Debug)]
 pub struct DataDir<F = RealFiles> {
     files: Arc<F>,
     root: PathBuf,
+    /// The folder that had `version` when the directory was opened.
+    home: PathBuf,
     identity: Option<MemberIdentity>,
     /// The directory of the WAL, if it is a separate one.
     wal: Option<WalDir>,
@@ -161,9 +167,21 @@ pub enum DataDirError {
     /// Another program created it, or its `version` file was deleted.
     #[error(
         "data directory {path}: it has a `member` directory but no `version` file; if that file was deleted, write \
-         the line `{LAYOUT_VERSION}` to it, and if another program created the directory, give another path with --data-dir"
+         the line `{LAYOUT_VERSION}` to {version}. If `member` was copied from release 0.2.0, also copy `identity` and \
+         `version` from above it. If another program created the directory, give another path with --data-dir"
     )]
     Foreign {
+        /// The path.
+        path: PathBuf,
+        /// Where the file belongs.
+        version: PathBuf,
+    },
+    /// The path is one level too deep.
+    #[error(
+        "data directory {path}: this is the folder `member` of a data directory, or a copy of it; name it `member`, and give \
+         the folder above it with --data-dir"
+    )]
+    MemberFolder {
         /// The path.
         path: PathBuf,
     },
@@ -226,14 +244,31 @@ impl DataDir {
         Self::open_in(Arc::new(RealFiles), root)
     }
 
-    /// Returns the owner of a directory and whether a process is using it, without changing anything.
-    pub fn inspect(root: &Path) -> Result<(Option<MemberIdentity>, bool), DataDirError> {
-        check_owner(&RealFiles, root)?;
-        let lock = File::open(root.join("LOCK")).map(|it| it.try_lock_shared());
+    /// Returns the owner of a directory and whether a process is using it, without changing anything. `path` may also be
+    /// the folder `member`, or a copy of it.
+    pub fn inspect(path: &Path) -> Result<(Option<MemberIdentity>, bool), DataDirError> {
+        check_owner(&RealFiles, path)?;
+        let is_member_folder = layout::is_member_folder(&RealFiles, path)?;
+        let owner = match is_member_folder {
+            true => read_identity(&RealFiles, path),
+            false => read_owner(&RealFiles, path),
+        };
+        let is_inner =
+            is_member_folder && fs::canonicalize(path).is_ok_and(|it| it.ends_with(MEMBER_DIR));
+        let lock = File::open(path.join(if is_inner { "../LOCK" } else { "LOCK" }));
+        let lock = lock.map(|it| it.try_lock_shared());
         Ok((
-            read_identity(&RealFiles, root)?,
+            owner?,
             matches!(lock, Ok(Err(fs::TryLockError::WouldBlock))),
         ))
+    }
+
+    /// Returns the folder with `snap` and `wal`, for a path that [`DataDir::inspect`] accepts.
+    pub fn member_folder(path: &Path) -> Result<PathBuf, DataDirError> {
+        Ok(match layout::is_member_folder(&RealFiles, path)? {
+            true => path.to_owned(),
+            false => path.join(MEMBER_DIR),
+        })
     }
 }
 
@@ -242,34 +277,35 @@ impl<F: Files> DataDir<F> {
     pub fn open_in(shared: Arc<F>, root: &Path) -> Result<Self, DataDirError> {
         let files = &*shared;
         check_owner(files, root)?;
+        if layout::is_member_folder(files, root)? {
+            return Err(DataDirError::MemberFolder { path: root.into() });
+        }
         make_dir(files, root)?;
         let lock = lock(files, root)?;
         // Without the lock, another process could have created it meanwhile.
         check_owner(files, root)?;
-        let version = root.join("version");
+        let (home, member) = (layout::home(files, root)?, root.join(MEMBER_DIR));
+        let version = home.join(VERSION);
         if !exists(files, &version)? {
             write_atomically(files, &version, format!("{LAYOUT_VERSION}\n").as_bytes())
                 .map_err(|error| failed("write", &version, error))?;
         }
-        let member = root.join("member");
-        if !exists(files, &member)? {
-            // An earlier process may have ended before the name of the version was durable. Without it the folder is foreign.
-            files
-                .sync_dir(root)
-                .map_err(|error| failed("fsync", root, error))?;
+        layout::note_wipe(files, root, &home)?;
+        if layout::lacks_folders(files, root)? {
+            // An earlier process may have ended before the name of the version was durable. Without it the folders are foreign.
+            sync_dir(files, &home)?;
         }
-        for dir in [&member, &member.join("wal"), &member.join("snap")] {
+        for dir in [&member, &root.join(WAL_DIR), &root.join(SNAP_DIR)] {
             make_dir(files, dir)?;
         }
         for dir in [&member, root] {
-            files
-                .sync_dir(dir)
-                .map_err(|error| failed("fsync", dir, error))?;
+            sync_dir(files, dir)?;
         }
-        let identity = read_identity(files, root)?;
+        let identity = read_owner(files, root)?;
         Ok(DataDir {
             files: shared,
             root: root.to_owned(),
+            home,
             identity,
             wal: None,
             _lock: lock,
@@ -349,7 +385,10 @@ impl<F: Files> DataDir<F> {
             directories::sync_names_to(files, dir)
                 .map_err(|error| failed("fsync the parent of", dir, error))?;
         }
-        let path = self.root.join("identity");
+        layout::forget_wiped(files, &self.root, &self.home)?;
+        // A former owner may have had the same id.
+        self.forget_yielded()?;
+        let path = self.home.join(IDENTITY);
         let text = serde_json::to_vec_pretty(&identity).expect("two numbers and a string are JSON");
         write_atomically(files, &path, &text).map_err(|error| failed("write", &path, error))?;
         self.identity = Some(identity);
@@ -362,9 +401,11 @@ impl<F: Files> DataDir<F> {
         separate.unwrap_or_else(|| self.root.join(WAL_DIR))
     }
 
-    /// The files that name the owner and the layout.
-    pub fn marker_paths(&self) -> [PathBuf; 2] {
-        ["identity", "version"].map(|it| self.root.join(it))
+    /// See [`layout::move_into_member`].
+    pub fn move_into_member(&mut self) -> Result<(), DataDirError> {
+        layout::move_into_member(&*self.files, &self.root)?;
+        self.home = self.root.join(MEMBER_DIR);
+        Ok(())
     }
 
     pub(crate) fn root(&self) -> &Path {
@@ -378,42 +419,6 @@ impl<F: Files> DataDir<F> {
 
     pub(crate) fn files(&self) -> Arc<F> {
         Arc::clone(&self.files)
-    }
-}
-
-/// Checks that this program created the directory, and changes nothing.
-fn check_owner(files: &impl Files, root: &Path) -> Result<(), DataDirError> {
-    match files.metadata(root) {
-        Ok(found) if !found.is_dir => {
-            return Err(DataDirError::NotADirectory {
-                path: root.to_owned(),
-            });
-        }
-        Ok(_) => {}
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-        Err(error) => return Err(failed("look at", root, error)),
-    }
-    let version = root.join("version");
-    match read_whole(files, &version) {
-        Ok(text) if text == format!("{LAYOUT_VERSION}\n").as_bytes() => Ok(()),
-        Ok(text) => Err(DataDirError::OtherVersion {
-            path: root.to_owned(),
-            found: String::from_utf8_lossy(&text[..text.len().min(32)])
-                .trim_end()
-                .to_owned(),
-        }),
-        Err(error) if error.kind() != io::ErrorKind::NotFound => {
-            Err(failed("read", &version, error))
-        }
-        Err(_) if exists(files, &root.join(etcd::DATABASE))? && !etcd::has_marker(root) => {
-            Err(DataDirError::OfEtcd {
-                path: root.to_owned(),
-            })
-        }
-        Err(_) if exists(files, &root.join("member"))? => Err(DataDirError::Foreign {
-            path: root.to_owned(),
-        }),
-        Err(_) => Ok(()),
     }
 }
 
@@ -438,14 +443,21 @@ fn lock(files: &impl Files, root: &Path) -> Result<Lock, DataDirError> {
     })
 }
 
-fn read_identity(files: &impl Files, root: &Path) -> Result<Option<MemberIdentity>, DataDirError> {
-    let path = root.join("identity");
+fn read_owner(files: &impl Files, root: &Path) -> Result<Option<MemberIdentity>, DataDirError> {
+    match layout::is_wiped(files, root)? {
+        true => Ok(None),
+        false => read_identity(files, &layout::home(files, root)?),
+    }
+}
+
+fn read_identity(files: &impl Files, home: &Path) -> Result<Option<MemberIdentity>, DataDirError> {
+    let path = home.join(IDENTITY);
     match read_whole(files, &path) {
         Ok(text) => {
             serde_json::from_slice(&text)
                 .map(Some)
                 .map_err(|error| DataDirError::IdentityDamaged {
-                    path: root.to_owned(),
+                    path: home.to_owned(),
                     reason: error.to_string(),
                 })
         }
@@ -506,6 +518,8 @@ mod hex_id {
     }
 }
 
+/// The folder with all data of a member, relative to the data directory.
+pub const MEMBER_DIR: &str = "member";
 /// The WAL directory, relative to the data directory.
 pub const WAL_DIR: &str = "member/wal";
 /// The file in the WAL directory in which a member records its newest backup.

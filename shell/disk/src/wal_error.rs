@@ -57,7 +57,7 @@ pub enum WalError {
     },
     /// A new WAL cannot be created, because there is one with contents.
     #[error(
-        "{dir}: there is already a WAL although the data directory names no member; restore the `identity` file, or \
+        "{dir}: there is already a WAL although the data directory names no member; restore the folder `member` or its `identity` file, or \
          move this directory aside to start from scratch"
     )]
     AlreadyThere {

@@ -43,7 +43,7 @@ pub enum ConfigError {
     #[error("bad flag syntax: {0:?}; write --flag or --flag=value")]
     BadFlagSyntax(String),
     /// A flag that does not exist.
-    #[error("flag provided but not defined: -{name}; {}", advice(.nearest.as_deref()))]
+    #[error("flag provided but not defined: -{name}; {}", advice(.name, .nearest.as_deref()))]
     UnknownFlag {
         /// What was given, without dashes.
         name: String,
@@ -203,8 +203,12 @@ impl ConfigError {
     }
 }
 
-fn advice(nearest: Option<&str>) -> String {
+fn advice(name: &str, nearest: Option<&str>) -> String {
     match nearest {
+        _ if name.contains("enable-v2") => {
+            "MetaStore has no v2 API, like etcd 3.6; remove this flag once no client uses that API"
+                .to_owned()
+        }
         Some(flag) => format!("did you mean --{flag}?"),
         None => "see metastore --help".to_owned(),
     }

@@ -4,20 +4,22 @@
 use std::convert::Infallible;
 use std::future::poll_fn;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::task::Poll;
 
 use bytes::{Buf, Bytes};
 use futures_util::{Stream, StreamExt, TryStreamExt, stream};
-use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, StatusCode, Uri, header};
+use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, Uri, Version, header};
 use http_body_util::{BodyExt, StreamBody};
-use hyper::body::Frame;
+use hyper::body::{Body as _, Frame};
 use metastore_core::mvcc::LazyMessage;
 use tonic::body::Body;
 use tonic::{Code, Status};
 
+use super::json_error::{error_line, error_response};
 use super::json_input::{ByteStream, JsonRequests};
 use super::json_output::JsonWriter;
-use super::{Client, respond, websocket};
+use super::{Client, websocket};
 use crate::admission;
 use crate::overload::{Call, Pool, Unsent};
 use crate::peers::unary::check_status;
@@ -31,12 +33,20 @@ use crate::transport::incoming::Incoming;
 
 /// A longer unary response is sent in pieces of about this size, as the client reads them.
 const PIECE_BYTES: usize = 32 << 10;
+/// A longer response of HTTP/1.1 is sent as one chunk. A client that takes its first read for the response gets 2 KiB.
+const UNCHUNKED_BYTES_MAX: usize = 1 << 10;
 /// The most JSON that a byte of a message usually makes.
 const JSON_MEMORY_FACTOR: usize = 8;
 /// The beginning of a stream's line.
 const RESULT: &str = "{\"result\":";
-const JSON: &str = "application/json";
+pub(super) const JSON: &str = "application/json";
 const TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
+
+/// Marks a response of HTTP/1.1 whose body has to be sent as one chunk.
+#[derive(Clone)]
+pub(crate) struct OneChunk {
+    pub(crate) bytes: usize,
+}
 
 /// The part of a gateway path after `/v3/` or `/v3beta/`, or `None` for any other path.
 pub(crate) fn inner_path(path: &str) -> Option<&str> {
@@ -75,33 +85,31 @@ pub(super) async fn serve(
             false,
         );
     }
+    let is_stream = method.details().descriptor.is_server_streaming();
+    let is_one_chunk = !is_stream && request.version() == Version::HTTP_11;
+    call.needs_outline.store(is_one_chunk, Ordering::Relaxed);
     let body = request_body(call, request.into_body());
     // As in etcd, the status line waits for the first message.
     let begun = std::pin::pin!(async {
         let mut responses = Responses::begin(client, call, method, metadata, body).await?;
-        let first = responses.next().await?;
-        Ok((first, responses))
+        Ok(match responses.next().await? {
+            Some(first) if is_stream => Response::new(stream_body(first, responses)),
+            Some(only) => unary_response(only, responses.outline).await?,
+            None => Response::default(),
+        })
     });
-    let is_stream = method.details().descriptor.is_server_streaming();
-    let body = match deadline::with_deadline(call.client_deadline(), begun)
-        .await
-        .flatten()
-    {
-        Ok((Some(mut first), responses)) if is_stream => chunked(
-            stream::iter([Line::from([RESULT, &first.piece(usize::MAX), "}"].concat())])
-                .chain(responses.lines())
-                .map(|it| it.text + if it.is_complete { "\n" } else { "" }),
-        ),
-        Ok((only, _)) => {
-            finish(call, Code::Ok);
-            only.map(unary_body).unwrap_or_default()
-        }
+    let begun = deadline::with_deadline(call.client_deadline(), begun).await;
+    let mut response = match begun.flatten() {
+        Ok(response) => response,
         Err(status) => {
             finish(call, status.code());
             return error_response(&status, is_stream);
         }
     };
-    let mut response = Response::new(body);
+    // A stream is finished with its body.
+    if !is_stream || response.body().is_end_stream() {
+        finish(call, Code::Ok);
+    }
     let headers = response.headers_mut();
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(JSON));
     headers.insert(
@@ -148,6 +156,8 @@ pub(super) struct Responses {
     rest: Option<JsonWriter>,
     /// The memory for that line.
     memory: Option<Unsent>,
+    /// A second writer of the last message, if the call needs its outline.
+    outline: Option<JsonWriter>,
 }
 
 impl Responses {
@@ -201,6 +211,7 @@ impl Responses {
             taken: Bytes::new(),
             rest: None,
             memory: None,
+            outline: None,
         })
     }
 
@@ -213,10 +224,13 @@ impl Responses {
             }
         }
         let length = messages(&self.taken).next().expect("whole messages").len();
-        let mut message: Box<dyn Buf + Send> = match (self.taken.split_to(length), self.lazy.take())
-        {
-            (_, Some(lazy)) => Box::new(lazy),
-            (encoded, None) => Box::new(encoded),
+        let (encoded, lazy) = (self.taken.split_to(length), self.lazy.take());
+        if self.call.needs_outline.load(Ordering::Relaxed) {
+            self.outline = Some(self.outline_of(&encoded, lazy.as_ref()));
+        }
+        let mut message: Box<dyn Buf + Send> = match lazy {
+            Some(lazy) => Box::new(lazy),
+            None => Box::new(encoded),
         };
         let mut streamed = self.streamed.take().and_then(|it| it.0.slot().take());
         if let Some((_, pieces)) = &mut streamed {
@@ -234,6 +248,29 @@ impl Responses {
             Some((bytes, pieces)) => writer.followed_by(pieces, bytes - first_bytes),
             None => writer,
         }))
+    }
+
+    /// Returns a writer whose JSON is as long as that of the next message, and which reads no value from disk.
+    fn outline_of(&self, encoded: &Bytes, lazy: Option<&LazyMessage>) -> JsonWriter {
+        let streamed = self.streamed.as_ref();
+        let mut streamed =
+            streamed.and_then(|it| it.0.slot().as_ref().map(|it| it.0).zip(it.1.lock().take()));
+        let mut first: Box<dyn Buf + Send> = match (&mut streamed, lazy) {
+            (Some((_, pieces)), _) => {
+                Box::new(Bytes::from(pieces.next().expect("there is a prefix")))
+            }
+            (None, Some(lazy)) => Box::new(lazy.clone()),
+            (None, None) => Box::new(encoded.clone()),
+        };
+        first.advance(PREFIX_BYTES);
+        let first_bytes = first.remaining();
+        let writer = JsonWriter::new(first, self.method.details().descriptor.output());
+        match streamed {
+            Some((bytes, rest)) => {
+                writer.followed_by(stream::iter(rest.map(Ok)).boxed(), bytes - first_bytes)
+            }
+            None => writer,
+        }
     }
 
     /// The next line, or the next part of one.
@@ -370,14 +407,33 @@ pub(super) fn finish(call: &Call, code: Code) {
     }
 }
 
-fn unary_body(mut message: JsonWriter) -> Body {
+/// `outline` is a second writer of the same message, if the response has to be one chunk.
+async fn unary_response(
+    mut message: JsonWriter,
+    outline: Option<JsonWriter>,
+) -> Result<Response<Body>, Status> {
     let first = message.piece(PIECE_BYTES);
-    if message.is_done() {
-        return Body::new(first);
+    if message.is_done() && (outline.is_none() || first.len() <= UNCHUNKED_BYTES_MAX) {
+        return Ok(Response::new(Body::new(first)));
+    }
+    let mut response = Response::<Body>::default();
+    if let Some(outline) = outline.filter(|_| !message.is_done()) {
+        let bytes = outline.measure().await?;
+        response.extensions_mut().insert(OneChunk { bytes });
     }
     let pieces = stream::iter([Ok(first)]).chain(json_pieces(message));
-    Body::new(StreamBody::new(
+    *response.body_mut() = Body::new(StreamBody::new(
         pieces.map_ok(|it| Frame::data(Bytes::from(it))),
+    ));
+    Ok(response)
+}
+
+fn stream_body(mut first: JsonWriter, rest: Responses) -> Body {
+    let first = Line::from([RESULT, &first.piece(usize::MAX), "}"].concat());
+    let lines = stream::iter([first]).chain(rest.lines());
+    let chunks = lines.map(|it| it.text + if it.is_complete { "\n" } else { "" });
+    Body::new(StreamBody::new(
+        chunks.map(|it| Ok::<_, Infallible>(Frame::data(Bytes::from(it)))),
     ))
 }
 
@@ -386,61 +442,4 @@ fn json_pieces(message: JsonWriter) -> impl Stream<Item = Result<String, Status>
         true => Ok(None),
         false => Ok(Some((message.next_piece(PIECE_BYTES).await?, message))),
     })
-}
-
-fn chunked(pieces: impl Stream<Item = String> + Send + 'static) -> Body {
-    Body::new(StreamBody::new(
-        pieces.map(|it| Ok::<_, Infallible>(Frame::data(Bytes::from(it)))),
-    ))
-}
-
-pub(super) fn error_line(status: &Status) -> String {
-    format!("{{\"error\":{}}}", error_json(status))
-}
-
-fn error_json(status: &Status) -> String {
-    format!(
-        "{{\"code\":{},\"message\":{}}}",
-        status.code() as i32,
-        serde_json::Value::from(status.message())
-    )
-}
-
-pub(crate) fn error_response(status: &Status, is_stream: bool) -> Response<Body> {
-    let code = match status.code() {
-        _ if status.message() == status::TOO_MANY_REQUESTS => 429,
-        Code::Ok => 200,
-        Code::InvalidArgument | Code::FailedPrecondition | Code::OutOfRange => 400,
-        Code::Unauthenticated => 401,
-        Code::PermissionDenied => 403,
-        Code::NotFound => 404,
-        Code::AlreadyExists | Code::Aborted => 409,
-        Code::ResourceExhausted => 429,
-        Code::Cancelled => 499,
-        Code::Unknown | Code::Internal | Code::DataLoss => 500,
-        Code::Unimplemented => 501,
-        Code::Unavailable => 503,
-        Code::DeadlineExceeded => 504,
-    };
-    let body = if is_stream {
-        error_line(status) + "\n"
-    } else {
-        error_json(status)
-    };
-    let mut response = respond(
-        StatusCode::from_u16(code).expect("three digits"),
-        JSON,
-        body,
-    );
-    if let (401, false, Ok(text)) = (code, is_stream, status.message().parse()) {
-        response
-            .headers_mut()
-            .insert(header::WWW_AUTHENTICATE, text);
-    }
-    if let Some(report) = status.metadata().as_ref().get("metastore-space") {
-        response
-            .headers_mut()
-            .insert("grpc-metadata-metastore-space", report.clone());
-    }
-    response
 }

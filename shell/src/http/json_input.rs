@@ -154,6 +154,11 @@ impl<'de> Visitor<'de> for Object<'_> {
                 field: &field,
                 out,
             })?;
+            // Clients of etcd 3.5 may send all the targets of a compare. One that is zero means the same as none.
+            let is_scalar = field.kind().as_message().is_none();
+            if field.containing_oneof().is_some() && is_scalar && matches!(out[before..], [_, 0]) {
+                out.truncate(before);
+            }
             if out.len() > before
                 && field.containing_oneof().is_some()
                 && std::mem::replace(&mut has_oneof, true)

@@ -17,6 +17,9 @@ use tonic::Status;
 
 use crate::rpc::large_message::Pieces;
 
+/// Other connections get their turn after so much JSON has been measured, not counting the base64.
+const MEASURED_BYTES: usize = 32 << 10;
+
 /// Writes one response as JSON.
 pub(super) struct JsonWriter {
     message: Box<dyn Buf + Send>,
@@ -26,6 +29,8 @@ pub(super) struct JsonWriter {
     /// The objects that are begun, the outermost first.
     open: Vec<Object>,
     text: String,
+    /// While the JSON is only measured, the length of the base64 that `text` lacks.
+    skipped: Option<usize>,
 }
 
 struct Object {
@@ -50,6 +55,7 @@ impl JsonWriter {
                 last: None,
             }],
             text,
+            skipped: None,
         }
     }
 
@@ -72,6 +78,17 @@ impl JsonWriter {
             self.message = Box::new(bytes::Bytes::from(piece));
         }
         Ok(self.piece(bytes))
+    }
+
+    /// Returns the length of the JSON in bytes, without producing the base64.
+    pub(super) async fn measure(mut self) -> Result<usize, Status> {
+        self.skipped = Some(0);
+        let mut bytes = 0;
+        while !self.is_done() {
+            bytes += self.next_piece(MEASURED_BYTES).await?.len();
+            tokio::task::yield_now().await;
+        }
+        Ok(bytes + self.skipped.unwrap_or(0))
     }
 
     fn needs_input(&self) -> bool {
@@ -142,7 +159,13 @@ impl JsonWriter {
             }
             Kind::Bytes => {
                 text.push('"');
-                BASE64.encode_string(self.message.copy_to_bytes(length), text);
+                match &mut self.skipped {
+                    None => BASE64.encode_string(self.message.copy_to_bytes(length), text),
+                    Some(skipped) => {
+                        self.message.advance(length);
+                        *skipped += length.div_ceil(3) * 4;
+                    }
+                }
                 text.write_char('"')
             }
             Kind::String => write!(

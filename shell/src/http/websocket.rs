@@ -123,7 +123,7 @@ async fn run(
                 Ok(responses) => responses.lines().left_stream(),
                 Err(status) => {
                     gateway::finish(&call, status.code());
-                    stream::iter([gateway::error_line(&status).into()]).right_stream()
+                    stream::iter([super::json_error::error_line(&status).into()]).right_stream()
                 }
             }
         });

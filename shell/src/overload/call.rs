@@ -66,6 +66,8 @@ pub(crate) struct Call {
     pub(crate) connection: Arc<ConnectionLoad>,
     /// The gRPC metrics of the call. Plain HTTP other than the gateway has none.
     pub(crate) rpc: OnceLock<Rpc>,
+    /// Whether the response is gone through twice, because the JSON gateway has to announce its length.
+    pub(crate) needs_outline: AtomicBool,
     arrived: Instant,
     /// The client's `grpc-timeout`.
     timeout: Option<Duration>,
@@ -107,6 +109,7 @@ impl Call {
             kind,
             connection: Arc::clone(connection),
             rpc: OnceLock::new(),
+            needs_outline: AtomicBool::new(false),
             arrived: Instant::now(),
             timeout,
             metadata_bytes,

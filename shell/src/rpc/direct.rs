@@ -90,7 +90,7 @@ pub(crate) fn encode_with<T>(
     let message = match reply {
         Reply::Small(message) => message,
         Reply::Large(message) => return Ok(Encoded::Whole(Content::Lazy(message))),
-        Reply::Streamed(bytes, pieces) => return Ok(Encoded::Streamed(bytes, pieces)),
+        Reply::Streamed(bytes, pieces, _) => return Ok(Encoded::Streamed(bytes, pieces)),
     };
     let length = encoded_len(&message);
     let mut bytes = Vec::with_capacity(PREFIX_BYTES + length);

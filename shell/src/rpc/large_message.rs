@@ -16,9 +16,15 @@ pub(crate) const RESERVED_BYTES_MAX: usize = 2 << 20;
 /// The bytes of a message. An error ends its call.
 pub(crate) type Pieces = BoxStream<'static, Result<Vec<u8>, Status>>;
 
-/// The message that replaces the only one of a response.
+/// The bytes of a message with its gRPC prefix, in which the values that are not in memory are zero.
+pub(crate) type Outline = Box<dyn Iterator<Item = Vec<u8>> + Send>;
+
+/// The message that replaces the only one of a response, and its outline if the call needs that.
 #[derive(Clone, Default)]
-pub(crate) struct StreamedReply(pub(crate) LargeMessage);
+pub(crate) struct StreamedReply(
+    pub(crate) LargeMessage,
+    pub(crate) Arc<Mutex<Option<Outline>>>,
+);
 
 /// The message that waits, with its length in bytes. The first piece begins with its gRPC prefix.
 #[derive(Clone, Default)]

@@ -3,12 +3,14 @@
 //! The handler returns an empty message with the large one as an extension. The response body then sends the large one
 //! in its place, uncompressed.
 
+use std::sync::atomic::Ordering;
+
 use bytes::Buf;
 use metastore_core::mvcc::LazyMessage;
 use prost::Message;
 use tonic::{Response, Status};
 
-use super::large_message::{Pieces, StreamedReply};
+use super::large_message::{Outline, Pieces, StreamedReply};
 use super::request_body::PREFIX_BYTES;
 use super::status;
 use crate::overload::Call;
@@ -32,7 +34,7 @@ pub(crate) enum Reply<T> {
     /// A message that is encoded while it is sent. It begins with its gRPC prefix.
     Large(Box<LazyMessage>),
     /// A message of this length whose values are read from disk while it is sent. It begins with its gRPC prefix.
-    Streamed(usize, Pieces),
+    Streamed(usize, Pieces, Option<Outline>),
 }
 
 impl<T> Reply<T> {
@@ -40,7 +42,7 @@ impl<T> Reply<T> {
         match self {
             Self::Small(message) => Reply::Small(convert(message)),
             Self::Large(message) => Reply::Large(message),
-            Self::Streamed(bytes, pieces) => Reply::Streamed(bytes, pieces),
+            Self::Streamed(bytes, pieces, outline) => Reply::Streamed(bytes, pieces, outline),
         }
     }
 }
@@ -55,15 +57,25 @@ impl<T: Default> Reply<T> {
                 response.extensions_mut().insert(*message);
                 response
             }
-            Self::Streamed(bytes, pieces) => {
+            Self::Streamed(bytes, pieces, outline) => {
                 let (mut response, streamed) =
                     (Response::new(T::default()), StreamedReply::default());
                 *streamed.0.slot() = Some((bytes, pieces));
+                *streamed.1.lock() = outline;
                 response.extensions_mut().insert(streamed);
                 response
             }
         }
     }
+}
+
+/// The outline for [`Reply::Streamed`], if the call needs one.
+pub(crate) fn outline<I: Iterator<Item = Vec<u8>> + Send + 'static>(
+    call: &Call,
+    pieces: impl FnOnce() -> I,
+) -> Option<Outline> {
+    let is_needed = call.needs_outline.load(Ordering::Relaxed);
+    is_needed.then(|| Box::new(pieces()) as Outline)
 }
 
 /// Whether a read's response of `bytes` bytes may be encoded at once. For a compressed one this reserves the memory.

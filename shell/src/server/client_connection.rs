@@ -1,12 +1,14 @@
 //! Serves one client connection, from its TLS handshake to its close.
 
 use std::convert::Infallible;
+use std::error::Error;
 use std::future::pending;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
+use http::Response;
 use http_body_util::BodyExt;
 use hyper::body::Body;
 use hyper::server::conn::http1;
@@ -18,13 +20,15 @@ use tokio_util::either::Either;
 
 use super::connections::{AcceptedConnection, ConnectionOptions, stopped};
 use super::early_resets::EarlyResets;
-use super::http2;
 use super::router::Router;
+use super::{http2, one_chunk};
 use crate::auth::ConnectionAuth;
 use crate::config::Side;
 use crate::dispatch::Dispatcher;
 use crate::http::Client;
+use crate::http::gateway::OneChunk;
 use crate::overload::ConnectionLoad;
+use crate::rpc::response_body::{Chunk, ResponseBody};
 use crate::transport::frames::Violation;
 use crate::transport::incoming::{HEADER_FIELDS_MAX, Incoming};
 use crate::transport::listeners::{Encryption, Protocols};
@@ -191,7 +195,7 @@ async fn serve_http1(
     let service = service_fn(|request| {
         let exchange = Exchange::begin(&socket);
         let response = router.respond(router.route(&request), request.map(Incoming::Http1));
-        response.map(|it| Ok::<_, Infallible>(it.map(|body| exchange.lasts_for(body))))
+        response.map(|it| Ok::<_, Infallible>(exchange.respond(it)))
     });
     socket.expect_head(true);
     // Clients keep connections between their requests for as long as they like. But there are few permits for the
@@ -227,6 +231,22 @@ impl Exchange {
     fn begin(socket: &BufferedSocket) -> Self {
         socket.expect_head(false);
         Self(socket.clone())
+    }
+
+    fn respond(
+        self,
+        mut response: Response<ResponseBody>,
+    ) -> Response<impl Body<Data = Chunk, Error = Box<dyn Error + Send + Sync>>> {
+        let one_chunk = response.extensions_mut().remove();
+        response.map(|body| {
+            let body = match one_chunk {
+                Some(OneChunk { bytes }) => {
+                    http_body_util::Either::Left(one_chunk::send(self.0.clone(), bytes, body))
+                }
+                None => http_body_util::Either::Right(body),
+            };
+            self.lasts_for(body)
+        })
     }
 
     fn lasts_for<B: Body>(self, body: B) -> impl Body<Data = B::Data, Error = B::Error> {

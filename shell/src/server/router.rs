@@ -236,7 +236,7 @@ impl Router {
             }
             // HTTP/2 could pile up bodies that no call counts.
             (Err(rejection), ..) if request.version() < Version::HTTP_2 => {
-                gateway::error_response(&route.status(*rejection), false)
+                plain_http::json_error::error_response(&route.status(*rejection), false)
             }
             (Err(_), ..) => without_body(StatusCode::TOO_MANY_REQUESTS),
             (Ok(call), true, Protocols::All | Protocols::GrpcOnly) => {

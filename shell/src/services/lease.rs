@@ -209,8 +209,9 @@ impl Lease for LeaseService {
         let bytes = response.encoded_len() + blocking_read::run(&self.request, measure).await?;
         self.request.call.release_read_permit();
         let first = [&reply::prefix(bytes)?[..], &response.encode_to_vec()].concat();
-        let pieces = stream::iter([first]).chain(stream::iter(key_pieces(status.keys)));
-        Ok(Reply::Streamed(bytes, pieces.map(Ok).boxed()).into_response())
+        let pieces = || std::iter::once(first.clone()).chain(key_pieces(status.keys.clone()));
+        let outline = reply::outline(&self.request.call, pieces);
+        Ok(Reply::Streamed(bytes, stream::iter(pieces().map(Ok)).boxed(), outline).into_response())
     }
 
     async fn lease_leases(

@@ -85,6 +85,10 @@ pub(crate) async fn reply<T>(
     if has_known_damage && bytes > PIECE_BYTES {
         verify_pieces(&request.context, message.clone().into_pieces(PIECE_BYTES)).await?;
     }
+    let outline = reply::outline(&request.call, || {
+        let pieces = message.clone().into_pieces(PIECE_BYTES);
+        pieces.map(Piece::into_outline)
+    });
     let mut pieces = message.into_pieces(PIECE_BYTES);
     let first = load(&request.context, pieces.next().expect("there is a prefix"))
         .await?
@@ -97,6 +101,7 @@ pub(crate) async fn reply<T>(
     Ok(Reply::Streamed(
         bytes,
         stream::iter([Ok(first)]).chain(rest).boxed(),
+        outline,
     ))
 }
 

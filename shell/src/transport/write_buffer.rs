@@ -18,6 +18,7 @@ use std::time::{Duration, Instant};
 use bytes::{Buf, Bytes, BytesMut};
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
+use tokio::sync::oneshot;
 
 use super::frames::{FrameHeader, FrameScanner, HEADERS, ResetFinder, Violation};
 use super::preface::{FRAME_HEADER_BYTES, HTTP2_PREFACE, PrefaceDetector};
@@ -57,6 +58,8 @@ struct SocketState {
     buffer: Vec<u8>,
     /// How much of the buffer is written to the socket.
     written: usize,
+    /// Dropped at the next flush.
+    flush_waiter: Option<oneshot::Sender<()>>,
 }
 
 /// What a connection has done in one poll.
@@ -98,6 +101,7 @@ impl BufferedSocket {
             preface: PrefaceDetector::new(),
             buffer: Vec::new(),
             written: 0,
+            flush_waiter: None,
         })))
     }
 
@@ -123,6 +127,13 @@ impl BufferedSocket {
             result
         })
         .await
+    }
+
+    /// Waits until another user of this socket flushes it.
+    pub(crate) async fn next_flush(&self) {
+        let (waiter, flushed) = oneshot::channel();
+        self.0.lock().flush_waiter = Some(waiter);
+        let _ = flushed.await;
     }
 
     /// Waits until the first bytes tell whether the client speaks HTTP/2.
@@ -410,8 +421,9 @@ impl AsyncWrite for BufferedSocket {
         !self.0.lock().preface.is_http2()
     }
 
-    /// Does nothing: [`BufferedSocket::drive`] writes the buffer at the end of the poll.
+    /// Writes nothing: [`BufferedSocket::drive`] writes the buffer at the end of the poll.
     fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.0.lock().flush_waiter = None;
         Poll::Ready(Ok(()))
     }
 

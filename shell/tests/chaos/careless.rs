@@ -186,15 +186,16 @@ impl Site for Processes {
     }
 
     fn copy(&mut self, machine: usize) -> Option<TempDir> {
-        let dir =
-            Some(self.servers[machine].data_dir()).filter(|it| it.join("identity").exists())?;
+        let dir = self
+            .has_owner(machine)
+            .then(|| self.servers[machine].data_dir())?;
         let copy = TempDir::new().expect("a folder");
         copy_directory(&dir, copy.path());
         Some(copy)
     }
 
     fn has_owner(&mut self, machine: usize) -> bool {
-        self.servers[machine].data_dir().join("identity").exists()
+        self.servers[machine].has_identity()
     }
 
     fn mount(&mut self, machine: usize, volume: Option<&TempDir>) {

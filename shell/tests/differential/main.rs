@@ -13,6 +13,7 @@ mod lease_generator;
 mod long_histories;
 mod notifications;
 mod pair;
+mod releases;
 mod run;
 mod shrink;
 mod transcript;

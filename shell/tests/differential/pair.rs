@@ -60,6 +60,8 @@ pub(crate) struct Pair {
     pub(crate) subject: Connection,
     pub(crate) reference: Connection,
     pub(crate) watchers: Watchers,
+    /// That of the reference, such as 7 for etcd 3.7.
+    pub(crate) minor_release: u32,
     /// The time since which the countdowns of one lease may differ: since the start, if the subject was restarted.
     started: Instant,
     restarted: bool,
@@ -104,6 +106,7 @@ impl Pair {
             subject,
             reference,
             watchers,
+            minor_release: super::releases::minor_release(etcd),
             started: Instant::now(),
             restarted: false,
             subject_is_etcd,

@@ -16,6 +16,7 @@ use super::{
     comparison::{Difference, difference},
     generator::Generator,
     pair::{Pair, Step, Subject, comes_in_chunks, loses_keys_in_chunks},
+    releases::forgive,
     shrink,
 };
 
@@ -245,15 +246,20 @@ impl Run<'_> {
 fn difference_of(pair: &mut Pair, step: &Step) -> Result<Option<(Response, Response)>, Difference> {
     let responses = pair.take(step)?;
     if let (Step::Send(operation), Some((actual, reference))) = (step, &responses) {
-        let seconds_apart = pair.seconds_apart();
-        if let Some(difference) = difference(operation, actual, reference, seconds_apart) {
+        let (seconds_apart, minor_release) = (pair.seconds_apart(), pair.minor_release);
+        let compare = |actual: &Response, reference: &Response| {
+            let [actual, reference] = forgive(minor_release, operation, actual, reference);
+            difference(operation, &actual, &reference, seconds_apart)
+        };
+        if let Some(difference) = compare(actual, reference) {
             return Err(difference);
         }
         if let Operation::Range(request) = operation
             && !loses_keys_in_chunks(request)
         {
             let (in_chunks, reference) = pair.range_in_chunks(request);
-            if let Some(found) = difference(operation, &in_chunks, &reference, seconds_apart) {
+            // Range streams are new in 3.7.
+            if let Some(found) = compare(&in_chunks, &reference).filter(|_| minor_release >= 7) {
                 return Err(found.about("a range in chunks"));
             }
             if comes_in_chunks(request) && in_chunks != *actual {

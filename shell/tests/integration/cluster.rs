@@ -6,6 +6,7 @@ mod full_disk;
 pub(crate) mod hung_disk;
 mod lost_disk;
 mod managed;
+mod member_folder;
 mod membership;
 mod no_leader;
 mod one_cluster;

@@ -316,16 +316,22 @@ async fn a_cluster_repairs_the_damage_that_a_read_an_entry_or_the_scrub_finds() 
         &cluster.members[1],
         JsonClient::new(&cluster.members[0].client_url()),
     );
-    for number in 1..=3 {
+    for number in 1..=2 {
         settle(damaged).await;
         damage(damaged, number);
         match number {
             1 => assert_eq!(get(damaged, &name(1), false).await.unwrap(), Some(value(1))),
-            2 => assert_eq!(other.ok("Txn", compare_with(2)).await["succeeded"], true),
-            _ => {}
+            _ => assert_eq!(other.ok("Txn", compare_with(2)).await["succeeded"], true),
         }
         wait_for_metric(damaged, "metastore_values_repaired_total", number as u64).await;
     }
+    // The pause after a scrub grows with the load of the machine, but the first one begins just after a start.
+    let damaged = &mut cluster.members[1];
+    settle(damaged).await;
+    damaged.stop();
+    damage(damaged, 3);
+    damaged.start();
+    wait_for_metric(damaged, "metastore_values_repaired_total", 1).await;
     settle(damaged).await;
     cluster.members[1].stop();
     let checked = run_to_exit(

@@ -45,9 +45,6 @@ impl RangeResult {
         if request.keys_only {
             for kv in kvs.iter_mut().map(Rc::make_mut) {
                 kv.value.clear();
-                if target != SortTarget::Value {
-                    kv.lease = 0;
-                }
             }
         }
         Self { kvs, count, more }

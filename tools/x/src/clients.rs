@@ -7,6 +7,7 @@ mod gateway_suite;
 mod go_suite;
 mod java_suite;
 mod joiner;
+mod module_suite;
 mod node_suite;
 mod python_suite;
 mod results;
@@ -19,7 +20,7 @@ use std::time::Instant;
 use crate::command::{Child, Failure, Outcome, at_root};
 use results::{Ended, Expectations};
 
-/// Implements `cargo x clients`, which runs the named suite or all of them.
+/// Implements `cargo x clients`, which runs the named suites or all of them.
 pub(crate) fn clients(arguments: &[String]) -> Outcome {
     // Its build takes minutes and needs no server, so `.ci/run` begins it early.
     if arguments == ["kubernetes", "--build"] {
@@ -27,14 +28,20 @@ pub(crate) fn clients(arguments: &[String]) -> Outcome {
     }
     let chosen: Vec<&Suite> = match arguments {
         [] => SUITES.iter().collect(),
-        [name] => SUITES.iter().filter(|suite| suite.name == name).collect(),
-        _ => Vec::new(),
+        names => {
+            let find = |name: &String| SUITES.iter().find(|suite| suite.name == name);
+            names
+                .iter()
+                .map(find)
+                .collect::<Option<_>>()
+                .unwrap_or_default()
+        }
     };
     if chosen.is_empty() {
         let names: Vec<&str> = SUITES.iter().map(|suite| suite.name).collect();
         return Err(Failure {
             code: 2,
-            reason: format!("expected one of: {}, or nothing", names.join(", ")),
+            reason: format!("expected some of: {}, or nothing", names.join(", ")),
         });
     }
     let program = server::program()?;
@@ -169,6 +176,14 @@ const SUITES: &[Suite] = &[
     Suite {
         name: "etcd-e2e",
         run: etcd_suite::run,
+    },
+    Suite {
+        name: "vitess",
+        run: module_suite::vitess,
+    },
+    Suite {
+        name: "cilium",
+        run: module_suite::cilium,
     },
 ];
 

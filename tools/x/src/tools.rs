@@ -122,6 +122,37 @@ pub(crate) fn etcd() -> Result<Etcd, Failure> {
     Ok(programs)
 }
 
+/// The earlier releases of etcd that the nightly run compares with, in the order of an upgrade. Up to 3.5.16 at least, a
+/// database misses changes of its members.
+pub(crate) const EARLIER_ETCDS: [&str; 4] = ["3.4.16", "3.5.16", "3.5.37", "3.6.18"];
+
+/// Returns the folder with `etcd` of one of [`EARLIER_ETCDS`], and from 3.5 on with `etcdutl`. It installs them if needed.
+pub(crate) fn earlier_etcd(release: &str) -> Result<PathBuf, Failure> {
+    let root = at_root(ETCD).join(release);
+    let bin = root.join("bin");
+    if bin.join("etcd").is_file() {
+        return Ok(bin);
+    }
+    // The Go proxy does not have 3.4.
+    if release.starts_with("3.4.") {
+        return install_from_conda_forge("etcd", release, &root).map(|()| bin);
+    }
+    std::fs::create_dir_all(&root)
+        .and_then(|()| std::fs::write(root.join("go.mod"), "module programs\n"))
+        .map_err(|error| Failure::new(format!("cannot write in {}: {error}", root.display())))?;
+    let go = |words: &str| Child::new("go", words).inside(root.clone());
+    let module = |name| format!("go.etcd.io/etcd/{name}/v3");
+    go("get")
+        .arguments(&["etcdutl", "server"].map(|it| format!("{}@v{release}", module(it))))
+        .run()?;
+    for (program, name) in [("etcdutl", "etcdutl"), ("etcd", "server")] {
+        go(&format!("build -o bin/{program} {}", module(name)))
+            .variable("CGO_ENABLED", "0")
+            .run()?;
+    }
+    Ok(bin)
+}
+
 /// Checks that the installed Go can build these modules. It runs inside their folder, so that a Go that downloads newer
 /// toolchains by itself reports the version that it will really use.
 fn check_go(modules: &Path, go_mod: &str) -> Outcome {

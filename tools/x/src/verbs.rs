@@ -64,7 +64,8 @@ pub(crate) fn nightly(arguments: &[String]) -> Outcome {
         .variable("METASTORE_TEST_SEED", seed.to_string())
         .variable("METASTORE_TEST_CHAINS", "10000")
         .run()?;
-    crate::clients::clients(&words("etcd-e2e"))?;
+    releases(&[])?;
+    crate::clients::clients(&words("etcd-e2e vitess cilium"))?;
     let random = cargo_test(
         "--test differential --test crash --test chaos -- --include-ignored --nocapture",
     );
@@ -169,6 +170,34 @@ pub(crate) fn deny(arguments: &[String]) -> Outcome {
 
 pub(crate) fn tidy(arguments: &[String]) -> Outcome {
     Child::cargo("test --package x").arguments(arguments).run()
+}
+
+/// Runs the differential test and the conversions against each earlier release of etcd, or against one.
+pub(crate) fn releases(arguments: &[String]) -> Outcome {
+    let all = tools::EARLIER_ETCDS;
+    if arguments.iter().any(|it| !all[1..].contains(&it.as_str())) {
+        return Err(misuse(format!("the releases are {}", all[1..].join(", "))));
+    }
+    tools::etcd()?;
+    for (before, release) in all.iter().zip(&all[1..]) {
+        if !arguments.is_empty() && !arguments.iter().any(|it| it == release) {
+            continue;
+        }
+        let path = |release, name| {
+            tools::earlier_etcd(release).map(|it| it.join(name).display().to_string())
+        };
+        for tests in [
+            "--test integration -- --ignored --nocapture snapshots::conversion::histories",
+            "--test differential -- --include-ignored --nocapture every_response_equals_etcds",
+        ] {
+            cargo_test(tests)
+                .variable("METASTORE_TEST_ETCD", path(release, "etcd")?)
+                .variable("METASTORE_TEST_ETCDUTL", path(release, "etcdutl")?)
+                .variable("METASTORE_TEST_ETCD_BEFORE", path(before, "etcd")?)
+                .run()?;
+        }
+    }
+    Ok(())
 }
 
 pub(crate) fn etcd(arguments: &[String]) -> Outcome {

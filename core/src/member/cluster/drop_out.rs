@@ -16,7 +16,7 @@ use crate::member::context::Context;
 use crate::member::storage::checkpoints::Checkpoints;
 use crate::raft::message::Outlook;
 use crate::raft::snapshot_send::Chunk;
-use crate::state::disk_quota::DiskRoom;
+use crate::state::disk_quota::{DiskRoom, NO_PUTS_QUOTA_BYTES};
 use crate::state::quota::{Limit, Limits, QUORUM_ROOM_SINCE, Usage};
 
 /// A leader hands over at most once in so many election timeouts if its successor may be no better.
@@ -144,8 +144,7 @@ impl DropOut {
                 it.has_quorum && gains || self.is_out_of_reach(cx, it.usage)
             });
         match is_fault_pressing {
-            // The least quota there is. If a quorum needs this member, it stops the puts.
-            true => 1,
+            true => NO_PUTS_QUOTA_BYTES,
             false => self.room().map_or(0, |it| it.quota_bytes),
         }
     }

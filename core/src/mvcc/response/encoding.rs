@@ -1,7 +1,6 @@
 //! Encodes records as `mvccpb.KeyValue` without building the message first.
 
 use metastore_proto::etcdserverpb::RangeRequest;
-use metastore_proto::etcdserverpb::range_request::SortTarget;
 use metastore_proto::mvccpb::KeyValue;
 use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint, int64};
 
@@ -28,24 +27,19 @@ impl Sink for Vec<u8> {
     }
 }
 
-/// Selects which optional fields of a record a response includes. The key, revisions and version are always included.
+/// Selects whether a response includes the value of a record. All other fields are always included.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Fields {
     value: bool,
-    lease: bool,
 }
 
 impl Fields {
-    pub(crate) const ALL: Self = Self {
-        value: true,
-        lease: true,
-    };
+    pub(crate) const ALL: Self = Self { value: true };
 
-    /// With `keys_only`, etcd returns the lease only if the range is sorted by value.
+    /// With `keys_only`, etcd 3.7.5 leaves out the lease too. Earlier releases do not, and Vitess tells locks from data by it.
     pub(crate) fn of(request: &RangeRequest) -> Self {
         Self {
             value: !request.keys_only,
-            lease: !request.keys_only || request.sort_target == SortTarget::Value as i32,
         }
     }
 
@@ -56,7 +50,6 @@ impl Fields {
             } else {
                 Vec::new()
             },
-            lease: self.lease(record),
             ..record.to_key_only()
         }
     }
@@ -85,7 +78,7 @@ impl Fields {
             encode_field_head(TAG_VALUE, len, sink.bytes());
             sink.append_value(record);
         }
-        if self.lease(record) != 0 {
+        if record.lease() != 0 {
             int64::encode(TAG_LEASE, &record.lease(), sink.bytes());
         }
     }
@@ -94,7 +87,7 @@ impl Fields {
     pub(crate) fn len(self, record: &Record) -> usize {
         let numbers = numbers(record)
             .into_iter()
-            .chain([(TAG_LEASE, self.lease(record))])
+            .chain([(TAG_LEASE, record.lease())])
             .filter(|(_, number)| *number != 0)
             .map(|(tag, number)| int64::encoded_len(tag, &number));
         field_len(record.key().len()) + numbers.sum::<usize>() + bytes_len(self.value_len(record))
@@ -102,10 +95,6 @@ impl Fields {
 
     fn value_len(self, record: &Record) -> usize {
         if self.value { record.value_len() } else { 0 }
-    }
-
-    fn lease(self, record: &Record) -> i64 {
-        if self.lease { record.lease() } else { 0 }
     }
 }
 

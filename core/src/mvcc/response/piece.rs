@@ -39,6 +39,11 @@ impl Piece {
         }
     }
 
+    /// The encoded bytes, with zeros in place of the missing values. They serve only to measure the response.
+    pub fn into_outline(self) -> Vec<u8> {
+        self.bytes
+    }
+
     /// The encoded bytes.
     ///
     /// # Panics

@@ -28,7 +28,8 @@ impl BackupSource {
         ensure!(
             !catalog.series().is_empty(),
             "this is not a folder with backups; a backup is used only if its .verified file is next to it, \
-             and those from before release 0.2.0 need that release"
+             and those from before release 0.2.0 need that release. If it is a data directory or its folder `member`, \
+             give it to `metastore snapshot export` first"
         );
         Ok(Self { location, catalog })
     }

@@ -10,7 +10,7 @@ use metastore_core::raft;
 use metastore_core::state::StateView;
 use metastore_core::state::cluster::{OLDEST_VERSION, VERSION};
 use metastore_disk::checkpoint_file::Checkpoints;
-use metastore_disk::data_dir::{DataDir, SNAP_DIR, WAL_DIR};
+use metastore_disk::data_dir::{DataDir, MemberIdentity};
 use metastore_disk::files::RealFiles;
 use metastore_disk::peer_directories;
 use metastore_disk::recovery::decode_log;
@@ -25,7 +25,7 @@ use metastore_server::tooling::index_bytes_max;
 /// or if a value is damaged.
 #[derive(clap::Args)]
 pub(super) struct Check {
-    /// The data directory of a stopped member
+    /// The data directory of a stopped member, or a copy of its folder `member`
     data_dir: PathBuf,
     /// The member's --wal-dir, if it has one
     #[arg(long, value_name = "DIR")]
@@ -42,8 +42,7 @@ impl Check {
         check_values(&state.kv)
     }
 
-    /// Reads and describes the directory, and returns the state after all of its entries.
-    pub(super) fn load(self) -> Result<StateView> {
+    fn describe_owner(&self) -> Result<MemberIdentity> {
         let path = self.data_dir.display();
         ensure!(
             self.data_dir.is_dir(),
@@ -55,13 +54,23 @@ impl Check {
             "a member is writing to {path}; stop it, or ask it with `etcdctl endpoint status`"
         );
         let identity = identity.with_context(|| {
-            format!("{path}/identity is missing, so this is not the data directory of a member")
+            format!(
+                "{path} has no file member/identity, so this is not the data directory of a MetaStore member; if it is from etcd, give its snap/db to `metastore snapshot status`"
+            )
         })?;
         let (id, cluster) = (identity.member_id, identity.cluster_id);
-        let name = &identity.name;
-        say!("member      {name} ({id:x}) of cluster {cluster:x}");
+        say!(
+            "member      {} ({id:x}) of cluster {cluster:x}",
+            identity.name
+        );
+        Ok(identity)
+    }
 
-        let checkpoints = Checkpoints::at(Arc::new(RealFiles), &self.data_dir.join(SNAP_DIR));
+    /// Reads and describes the directory, and returns the state after all of its entries.
+    pub(super) fn load(self) -> Result<StateView> {
+        let (path, identity) = (self.data_dir.display(), self.describe_owner()?);
+        let member = DataDir::member_folder(&self.data_dir)?;
+        let checkpoints = Checkpoints::at(Arc::new(RealFiles), &member.join("snap"));
         let files = checkpoints.list()?;
         let mut store = StoreFiles::open(checkpoints, StoreOptions::default())?;
         let newest = files.first();
@@ -79,7 +88,7 @@ impl Check {
             }
             _ => say!("checkpoint  none yet"),
         }
-        let dir = self.wal_dir.unwrap_or_else(|| self.data_dir.join(WAL_DIR));
+        let dir = self.wal_dir.unwrap_or_else(|| member.join("wal"));
         let log = peer_directories::read(&RealFiles, &dir, identity.directory_id())
             .and_then(|_| read_chain(&RealFiles, &dir, identity.log(), newest.map(|it| it.index)))
             .and_then(|it| it.ok_or(WalError::Missing { dir }));

@@ -256,6 +256,7 @@ impl Destination {
         ensure!(data.identity().is_none(), taken(data_dir));
         let mut own_directories = vec![data_dir];
         let fill = || {
+            data.move_into_member()?;
             if let Some(dir) = wal_dir {
                 data.set_wal_dir(dir)?;
                 let is_wal = |it: &PathBuf| it.extension() == Some("wal".as_ref());
@@ -293,7 +294,7 @@ fn check_empty(config: &Config) -> Result<()> {
     for dir in config.wal_dir.iter().chain([&config.data_dir]) {
         match contents(dir) {
             Ok(paths) => ensure!(
-                paths.iter().all(|it| it.ends_with("wal.lock")) || DataDir::is_waiting(dir),
+                paths.iter().all(|it| it.ends_with("wal.lock")) || DataDir::is_vacant(dir),
                 "{} is not empty; move it aside, or name another directory",
                 dir.display()
             ),

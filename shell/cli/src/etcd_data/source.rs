@@ -1,13 +1,14 @@
 //! Reads the database and the WAL of an etcd member, and builds a checkpoint from them.
 
-use std::fs::File;
+use std::collections::BTreeMap;
+use std::fs::{self, File};
 use std::hash::{BuildHasher, RandomState};
 use std::io::{self, BufReader};
 use std::path::Path;
 
 use anyhow::{Context, Result, anyhow, ensure};
 use metastore_core::conversion::{
-    EtcdMember, Log, LogPosition, Offer, Prepared, Replay, WalReader, members_after,
+    EtcdMember, Log, LogPosition, Membership, Offer, Prepared, Replay, WalReader,
 };
 use metastore_core::etcd_snapshot::{FileChain, RaftMetadata};
 use metastore_disk::data_dir::etcd::EtcdDir;
@@ -46,8 +47,8 @@ impl Source {
             .into_iter()
             .max_by_key(|it| it.0.index)
             .expect("there is one");
-        let log = read_wal(dir, &metadata).map_err(with_remedy)?;
-        let (mut members, id) = (members_after(&metadata, &log)?, log.member_id);
+        let (log, mut members) = read_log(dir, &metadata).map_err(with_remedy)?;
+        let id = log.member_id;
         if is_forced(config) {
             let peer_urls = config
                 .initial_advertise_peer_urls
@@ -78,7 +79,7 @@ impl Source {
             members = members.len(),
             last_term = log.last.term,
             last_index = log.last.index,
-            entries_only_in_wal = log.unapplied(),
+            entries_only_in_wal = log.unapplied,
             "read etcd's WAL"
         );
         let offer = Offer {
@@ -162,16 +163,20 @@ pub(super) fn checksum(path: &Path) -> io::Result<(u64, u32)> {
     Ok((bytes, crc.crc32c()))
 }
 
-fn read_wal(dir: &EtcdDir, database: &RaftMetadata) -> Result<Log> {
+/// Returns the log, and the members at its end.
+fn read_log(dir: &EtcdDir, database: &RaftMetadata) -> Result<(Log, BTreeMap<u64, EtcdMember>)> {
+    let snap_files = dir.snap_files()?.into_iter().map(fs::read);
+    let members = Membership::of(database, snap_files).context("the members")?;
     let segments = dir.segments()?;
     let first = segments
         .iter()
-        .rposition(|(index, _)| *index <= database.index)
+        .rposition(|(index, _)| *index <= members.index)
         .unwrap_or(0);
-    let mut reader = WalReader::new(LogPosition {
+    let applied = LogPosition {
         term: database.term,
         index: database.index,
-    });
+    };
+    let mut reader = WalReader::new(applied, members.index);
     for (at, (_, path)) in segments.iter().enumerate().skip(first) {
         let read = File::open(path).and_then(|it| {
             reader.read(
@@ -181,7 +186,9 @@ fn read_wal(dir: &EtcdDir, database: &RaftMetadata) -> Result<Log> {
         });
         read.with_context(|| path.display().to_string())?;
     }
-    reader.finish().context("the WAL")
+    let log = reader.finish().context("the WAL")?;
+    let members = members.after(database, &log)?;
+    Ok((log, members))
 }
 
 /// Members that have run differ in harmless ways, such as the progress of a compaction, so only their revision counts.

@@ -31,6 +31,11 @@ impl SnapshotFile {
             path.metadata().with_context(cannot_open)?.is_file(),
             "{name} is not a regular file"
         );
+        ensure!(
+            !metastore_disk::data_dir::etcd::is_marker(path),
+            "{name} is MetaStore's placeholder for member/snap/db, and has no data; use a snapshot, or give the whole folder \
+             `member` to `metastore snapshot export`"
+        );
         let file = File::open(path).with_context(cannot_open)?;
         ensure!(
             !matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock)),

@@ -13,7 +13,10 @@ use metastore_core::conversion::Offer;
 use metastore_core::raft::RESTORED_INDEX;
 use serde::{Deserialize, Serialize};
 
-use super::{DataDir, LAYOUT_VERSION, MemberIdentity, SNAP_DIR, WAL_DIR, read_identity};
+use super::layout::{self, IDENTITY, VERSION};
+use super::{
+    DataDir, LAYOUT_VERSION, MEMBER_DIR, MemberIdentity, SNAP_DIR, WAL_DIR, read_identity,
+};
 use crate::checkpoint_file::Checkpoints;
 use crate::files::{Files, RealFiles, write_atomically};
 use crate::wal_file::{Wal, WalOptions};
@@ -25,7 +28,11 @@ mod tests;
 pub const DATABASE: &str = "member/snap/db";
 
 const MARKER: &str = "This data directory belongs to MetaStore, and this file keeps etcd from starting on it.\n\
+    It has no data, so a copy of it is not a backup. Use `metastore snapshot save` or `etcdctl snapshot save`.\n\
     To return to etcd with all data, see `metastore snapshot export --help`.\n";
+
+/// The space for the first WAL segments and the small files.
+const START_BYTES: u64 = 8 << 20;
 
 /// A data directory that has etcd's data, or whose conversion is not complete. It is locked against other conversions.
 pub struct EtcdDir {
@@ -44,8 +51,13 @@ struct Plan {
 
 /// Whether the marker stands in the place of etcd's database.
 pub fn has_marker(root: &Path) -> bool {
+    is_marker(&root.join(DATABASE))
+}
+
+/// Whether a file is the marker, or a copy of it.
+pub fn is_marker(path: &Path) -> bool {
     let mut start = [0; 40];
-    let read = File::open(root.join(DATABASE)).and_then(|mut it| it.read_exact(&mut start));
+    let read = File::open(path).and_then(|mut it| it.read_exact(&mut start));
     read.is_ok() && MARKER.as_bytes().starts_with(&start)
 }
 
@@ -83,10 +95,12 @@ impl EtcdDir {
         let is_ours = has_own(dir.wal(), ".wal") || has_own(root.join(SNAP_DIR), ".checkpoint");
         let has_database = root.join(DATABASE).exists() && !has_marker(root);
         let has_wal = dir.segments().is_ok_and(|it| !it.is_empty());
+        let has_identity =
+            layout::home(&RealFiles, root).is_ok_and(|it| it.join(IDENTITY).exists());
         let problem = match (has_database, has_wal) {
             _ if dir.is_committed() => None,
             (false, false) => return Ok(None),
-            (_, false) if is_ours || root.join("identity").exists() => return Ok(None),
+            (_, false) if is_ours || has_identity => return Ok(None),
             _ if is_ours => Some(
                 "it has files of both etcd and MetaStore; restore the data that you want into an empty directory",
             ),
@@ -139,6 +153,14 @@ impl EtcdDir {
         Ok(names(&self.wal())?.into_iter().filter_map(parse).collect())
     }
 
+    /// The `.snap` files, the newest first.
+    pub fn snap_files(&self) -> io::Result<Vec<PathBuf>> {
+        let snap = self.root.join(SNAP_DIR);
+        let names = names(&snap)?.into_iter().rev();
+        let files = names.filter(|it| it.ends_with(".snap"));
+        Ok(files.map(|it| snap.join(it)).collect())
+    }
+
     /// The folder for the checkpoint and for temporary files.
     pub fn folder(&self) -> PathBuf {
         self.root.join(SNAP_DIR).join("conversion")
@@ -164,6 +186,7 @@ impl EtcdDir {
     /// Durably records that the checkpoint of `offer` is complete.
     pub fn prepare(&self, offer: &Offer) -> io::Result<()> {
         durably(&self.checkpoint(), |it| File::open(it)?.sync_all())?;
+        self.check_room(offer)?;
         let is_free = |name: &String| {
             [&self.root, &self.wal()]
                 .iter()
@@ -192,16 +215,55 @@ impl EtcdDir {
         has_marker(&self.root) && self.plan_path().exists()
     }
 
+    /// Deletes the files of a conversion that has failed before its commit. A checkpoint that other members know of stays,
+    /// because they may have committed to it.
+    pub fn abandon(&self) -> io::Result<()> {
+        match has_marker(&self.root) || self.prepared().is_some_and(|it| it.members.len() > 1) {
+            true => Ok(()),
+            false => unless_missing(fs::remove_dir_all(self.folder())),
+        }
+    }
+
     /// Takes the directory away from etcd.
     pub fn commit(&self) -> io::Result<()> {
-        let (database, aside) = (self.root.join(DATABASE), self.root.join(self.plan()?.aside));
+        let Plan { offer, aside } = self.plan()?;
+        self.check_room(&offer)?;
+        let (database, aside) = (self.root.join(DATABASE), self.root.join(aside));
         let kept = aside.join(DATABASE);
-        create_dir(&aside.join(SNAP_DIR))?;
-        unless_missing(fs::remove_file(&kept))?;
-        durably(&kept, |it| {
-            fs::hard_link(&database, it).or_else(|_| copy(&database, it))
-        })?;
-        write(&database, MARKER.as_bytes())
+        let replace = || {
+            create_dir(&aside.join(SNAP_DIR))?;
+            unless_missing(fs::remove_file(&kept))?;
+            durably(&kept, |it| {
+                fs::hard_link(&database, it).or_else(|_| copy(&database, it))
+            })?;
+            write(&database, MARKER.as_bytes())
+        };
+        replace().inspect_err(|_| {
+            // Errors of the cleanup are ignored, so that the original error is reported.
+            if fs::metadata(&database).is_ok_and(|it| it.len() != MARKER.len() as u64) {
+                let _ = fs::remove_file(database.with_extension("tmp"));
+                let _ = fs::remove_file(&kept);
+                let folders = kept.ancestors().skip(1).take(3);
+                folders.for_each(|it| _ = fs::remove_dir(it));
+            }
+        })
+    }
+
+    /// After the commit neither etcd nor this member could start without that space. The first start rewrites the checkpoint.
+    fn check_room(&self, offer: &Offer) -> io::Result<()> {
+        let checkpoint_bytes = offer.prepared.map_or(0, |it| it.bytes);
+        for (dir, bytes) in [(self.folder(), checkpoint_bytes), (self.wal(), 0)] {
+            // Some network and FUSE file systems report no size.
+            let stats = rustix::fs::statvfs(&dir).ok().filter(|it| it.f_blocks > 0);
+            let free = stats.map_or(u64::MAX, |it| it.f_bavail.saturating_mul(it.f_frsize));
+            let lacking = (bytes + bytes / 8 + START_BYTES).saturating_sub(free);
+            if lacking > 0 {
+                let (dir, lacking) = (dir.display(), lacking.div_ceil(1 << 20));
+                let text = format!("{dir}: the disk is too full; free at least {lacking} MiB");
+                return Err(io::Error::new(ErrorKind::StorageFull, text));
+            }
+        }
+        Ok(())
     }
 
     /// Moves etcd's other files aside, and installs the checkpoint for the member with this name. Returns the folder of
@@ -223,16 +285,15 @@ impl EtcdDir {
         )?;
         let is_of_snap = |name: &str| name != "db" && !name.ends_with(".checkpoint");
         move_files(&self.root.join(SNAP_DIR), &aside.join(SNAP_DIR), is_of_snap)?;
-        // A restore that replaces only the folder `member` leaves the identity of the member before it.
-        if !read_identity(&RealFiles, &self.root)
+        // A restore that replaces only `snap` and `wal` leaves the identity of the member before it.
+        let member = self.root.join(MEMBER_DIR);
+        if !read_identity(&RealFiles, &member)
             .is_ok_and(|it| it.is_none_or(|it| it.cluster_id == cluster_id))
         {
-            durably(&self.root.join("identity"), |it| {
-                fs::rename(it, aside.join("former-identity"))
-            })?;
+            layout::set_aside(&RealFiles, &member.join(IDENTITY)).map_err(io::Error::other)?;
         }
         write(
-            &self.root.join("version"),
+            &member.join(VERSION),
             format!("{LAYOUT_VERSION}\n").as_bytes(),
         )?;
         self.install(MemberIdentity::new(

@@ -3,8 +3,11 @@
 use std::io;
 use std::path::Path;
 
-use super::{BACKUP_BOOKMARK, DataDir, DataDirError, SNAP_DIR, WAL_DIR, exists, failed, make_dir};
-use crate::files::{Files, read_whole, write_atomically};
+use super::layout::{self, IDENTITY, VERSION};
+use super::{
+    BACKUP_BOOKMARK, DataDir, DataDirError, SNAP_DIR, WAL_DIR, exists, failed, make_dir, read_owner,
+};
+use crate::files::{Files, RealFiles, read_whole, write_atomically};
 use crate::peer_directories;
 
 const JOINING: &str = "joining";
@@ -12,19 +15,20 @@ const JOINING: &str = "joining";
 const RETIRED_IDENTITY: &str = "identity.replaced";
 
 impl DataDir {
-    /// Whether a directory holds only what a process leaves that has waited for its cluster in vain.
-    pub fn is_waiting(root: &Path) -> bool {
-        let is_empty = |dir| {
-            root.join(dir)
-                .read_dir()
-                .is_ok_and(|mut it| it.next().is_none())
+    /// Whether a process has used the directory, but no member is left in it: the process has waited for its cluster in
+    /// vain, or the folder `member` was deleted.
+    pub fn is_vacant(root: &Path) -> bool {
+        let is_empty = |dir| match root.join(dir).read_dir() {
+            Ok(mut files) => files.next().is_none(),
+            Err(error) => error.kind() == io::ErrorKind::NotFound,
         };
-        let has = |name| root.join(name).exists();
-        has(JOINING)
-            && !has("identity")
-            && !has(RETIRED_IDENTITY)
+        let is_replacing =
+            layout::home(&RealFiles, root).is_ok_and(|it| it.join(RETIRED_IDENTITY).exists());
+        root.join("LOCK").exists()
             && is_empty(WAL_DIR)
             && is_empty(SNAP_DIR)
+            && !is_replacing
+            && matches!(read_owner(&RealFiles, root), Ok(None))
     }
 }
 
@@ -63,21 +67,18 @@ impl<F: Files> DataDir<F> {
     /// directory gets such a folder of its own. Call it only after the owner's removal has committed.
     pub fn move_aside(&mut self) -> Result<(), DataDirError> {
         if self.identity.take().is_some() {
-            self.rename(
-                &self.root.join("identity"),
-                &self.root.join(RETIRED_IDENTITY),
-            )?;
+            self.rename(&self.home.join(IDENTITY), &self.home.join(RETIRED_IDENTITY))?;
         }
         self.finish_moving_aside()
     }
 
     /// Completes a [`DataDir::move_aside`] that a crash has interrupted, if there is one.
     pub fn finish_moving_aside(&self) -> Result<(), DataDirError> {
-        let (files, retired) = (&*self.files, self.root.join(RETIRED_IDENTITY));
+        let (files, retired) = (&*self.files, self.home.join(RETIRED_IDENTITY));
         if self.identity.is_some() || !exists(files, &retired)? {
             return Ok(());
         }
-        self.sync_dir(&self.root)?;
+        self.sync_dir(&self.home)?;
         // A folder is complete when it has the identity.
         let mut number = 1;
         while exists(
@@ -114,14 +115,14 @@ impl<F: Files> DataDir<F> {
                 || it.ends_with(BACKUP_BOOKMARK)
                 || it.extension() == Some("wal".as_ref())
         })?;
-        let version = aside.join("version");
-        read_whole(files, &self.root.join("version"))
+        let version = aside.join(VERSION);
+        read_whole(files, &self.home.join(VERSION))
             .and_then(|text| write_atomically(files, &version, &text))
             .map_err(|error| failed("write", &version, error))?;
-        self.rename(&retired, &aside.join("identity"))?;
+        self.rename(&retired, &aside.join(IDENTITY))?;
         self.sync_dir(&aside)?;
         tracing::warn!(folder = %aside.display(), wal = %wal_aside.display(), "moved the files of the former member aside; delete them when you no longer need them");
-        self.sync_dir(&self.root)
+        self.sync_dir(&self.home)
     }
 
     fn move_files(
@@ -150,8 +151,6 @@ impl<F: Files> DataDir<F> {
     }
 
     fn sync_dir(&self, dir: &Path) -> Result<(), DataDirError> {
-        self.files
-            .sync_dir(dir)
-            .map_err(|error| failed("fsync", dir, error))
+        layout::sync_dir(&*self.files, dir)
     }
 }

@@ -151,6 +151,11 @@ fn a_directory_of_another_program_or_version_is_an_error() {
 
     let foreign = temp.path().join("foreign");
     fs::create_dir_all(foreign.join("member")).unwrap();
+    assert!(
+        DataDir::inspect(&foreign).is_ok(),
+        "etcd starts on that too"
+    );
+    fs::create_dir(foreign.join("member/wal")).unwrap();
     assert!(matches!(error_for(&foreign), DataDirError::Foreign { .. }));
 
     let newer = temp.path().join("newer");

@@ -107,7 +107,7 @@ fn malformed_command_lines_end_with_their_code() {
         ),
         (
             "--enable-v2",
-            "flag provided but not defined: -enable-v2; see metastore --help",
+            "flag provided but not defined: -enable-v2; MetaStore has no v2 API, like etcd 3.6; remove this flag once no client uses that API",
             2,
         ),
         (

@@ -12,7 +12,8 @@ use std::time::{Duration, Instant};
 use metastore_core::api::trouble::{Disk, Trouble};
 use metastore_core::member::Input;
 use metastore_core::storage::checkpoint::manifest::Manifest;
-use metastore_disk::data_dir::DataDir;
+use metastore_disk::data_dir::layout::{IDENTITY, VERSION};
+use metastore_disk::data_dir::{DataDir, MEMBER_DIR};
 use metastore_disk::files::RealFiles;
 use metastore_disk::wal_reader::WalReader;
 use rustix::io::Errno;
@@ -36,8 +37,9 @@ pub(in crate::server) struct Probe {
     /// The directory of the checkpoints.
     data: Directory,
     wal: Directory,
-    /// The small files without which the member does not start.
-    markers: [PathBuf; 2],
+    /// The data directory, until the small files have been seen in its folder `member`, and then that folder.
+    home: PathBuf,
+    member: PathBuf,
     segments: WalReader<RealFiles>,
     segment_bytes: u64,
     troubles: Troubles,
@@ -78,7 +80,8 @@ impl Probe {
         Ok(Self {
             data: open(data.snap_dir())?,
             wal: open(data.wal_dir())?,
-            markers: data.marker_paths(),
+            home: config.data_dir.clone(),
+            member: config.data_dir.join(MEMBER_DIR),
             segments,
             segment_bytes,
             troubles,
@@ -112,11 +115,9 @@ impl Probe {
 
     fn check_data(&mut self, member: &MemberHandle) -> io::Result<Option<Trouble>> {
         self.data.check_same()?;
-        for path in &self.markers {
-            if fs::metadata(path).map_err(at(path))?.len() == 0 {
-                return Err(at(path)(gone("it is empty")));
-            }
-        }
+        // They may be moved during the first look.
+        self.check_small_files()
+            .or_else(|_| self.check_small_files())?;
         // A restore leaves a checkpoint with all data. It is gone before the first index file is published.
         let published = Arc::clone(&member.published());
         let files = Arc::clone(published.view.files());
@@ -149,6 +150,19 @@ impl Probe {
         Ok(self
             .is_checkpoint_silent(&listing)
             .then_some(Trouble::Hangs(Disk::Data)))
+    }
+
+    /// Looks for the files without which the member does not start.
+    fn check_small_files(&mut self) -> io::Result<()> {
+        if self.member.join(VERSION).exists() {
+            self.home.clone_from(&self.member);
+        }
+        for path in [IDENTITY, VERSION].map(|it| self.home.join(it)) {
+            if fs::metadata(&path).map_err(at(&path))?.len() == 0 {
+                return Err(at(&path)(gone("it is empty")));
+            }
+        }
+        Ok(())
     }
 
     /// Reads a manifest whenever it has changed.

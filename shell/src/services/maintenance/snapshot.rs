@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use futures_util::{Stream, stream};
+use futures_util::{Stream, TryStreamExt, stream};
 use metastore_core::auth::Access;
 use metastore_core::etcd_snapshot::LeaseTime;
 use metastore_proto::etcdserverpb::SnapshotResponse;
@@ -17,10 +17,13 @@ use crate::config::ETCD_VERSION;
 use crate::rpc::status;
 use crate::services::slow_readers::PATIENCE_TIMEOUTS;
 use crate::services::until_stopped::until_stopped;
-use crate::snapshot::stream::{Chunks, Selection, spawn};
+use crate::snapshot::stream::{Chunk, Chunks, Selection, spawn};
 
 /// A snapshot takes a thread, and keeps records that have been compacted since. Further calls wait.
 static PERMITS: Semaphore = Semaphore::const_new(2);
+
+/// As in etcd. A line of the JSON gateway then stays below the 64 KiB that common line readers take.
+const MESSAGE_BYTES: usize = 32 << 10;
 
 /// How long a client may read nothing. After a compaction it has only the patience that all slow readers get.
 const READ_TIMEOUT: Duration = Duration::from_secs(60);
@@ -81,7 +84,7 @@ fn with_timeout(
             }
         }
     });
-    stream::unfold(Some(receiver), async |receiver| {
+    let chunks = stream::unfold(Some(receiver), async |receiver| {
         let mut receiver = receiver?;
         let Some(chunk) = receiver.recv().await else {
             return Some((
@@ -95,20 +98,32 @@ fn with_timeout(
             Ok(chunk) => chunk,
             Err(error) => return Some((Err(Status::data_loss(error.to_string())), None)),
         };
-        let response = SnapshotResponse {
+        let rest = (!chunk.is_hash).then_some(receiver);
+        Some((Ok(chunk), rest))
+    });
+    chunks
+        .map_ok(|it| stream::iter(messages(it).map(Ok)))
+        .try_flatten()
+}
+
+fn messages(
+    Chunk {
+        bytes, remaining, ..
+    }: Chunk,
+) -> impl Iterator<Item = SnapshotResponse> {
+    (0..bytes.len()).step_by(MESSAGE_BYTES).map(move |start| {
+        let end = bytes.len().min(start + MESSAGE_BYTES);
+        SnapshotResponse {
             header: None,
-            remaining_bytes: chunk.remaining,
-            blob: chunk.bytes,
+            remaining_bytes: remaining + (bytes.len() - end) as u64,
+            blob: bytes[start..end].to_vec(),
             version: ETCD_VERSION.into(),
-        };
-        Some((Ok(response), (!chunk.is_hash).then_some(receiver)))
+        }
     })
 }
 
 #[cfg(test)]
 mod tests {
-    use futures_util::TryStreamExt;
-
     use super::*;
 
     #[tokio::test]
@@ -116,7 +131,7 @@ mod tests {
         let (sender, chunks) = mpsc::channel(1);
         let responses = with_timeout(chunks, |_| true);
         while sender
-            .send(Ok(crate::snapshot::stream::Chunk {
+            .send(Ok(Chunk {
                 bytes: vec![0],
                 remaining: 1,
                 is_hash: false,

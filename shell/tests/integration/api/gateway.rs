@@ -7,6 +7,7 @@ use std::time::Duration;
 use metastore_test_support::eventually::eventually;
 use metastore_test_support::http_client::{get, post, reply, send};
 use metastore_test_support::json_client::{bytes, key, start, watch};
+use serde_json::{Value, json};
 use tokio_tungstenite::tungstenite::protocol::{Role, WebSocket};
 
 /// Sends the beginning of a request, and reads up to the first line that begins like this.
@@ -155,4 +156,109 @@ async fn probes_answer_while_clients_have_used_up_the_calls() {
     for path in ["/health", "/livez", "/readyz", "/metrics", "/version"] {
         assert_eq!(get(address, path).await.0, 200, "{path}");
     }
+}
+
+/// Returns the body of a response that must be a single chunk.
+fn only_chunk(socket: &mut BufReader<TcpStream>, path: &str, request: &Value) -> Value {
+    let request = request.to_string();
+    let head = format!(
+        "POST /v3/{path} HTTP/1.1\r\nContent-Length: {}\r\n\r\n",
+        request.len()
+    );
+    socket
+        .get_mut()
+        .write_all((head + &request).as_bytes())
+        .unwrap();
+    let mut lines = socket.lines().map(|it| it.unwrap());
+    let head = Vec::from_iter(lines.by_ref().take_while(|it| !it.is_empty()));
+    assert!(
+        head.contains(&"Transfer-Encoding: chunked".into()),
+        "{head:?}"
+    );
+    let [length, body, last, end] = [(); 4].map(|()| lines.next().unwrap());
+    assert_eq!(
+        (length.to_lowercase(), &*last, &*end),
+        (format!("{:x}", body.len()), "0", "")
+    );
+    serde_json::from_str(&body).unwrap()
+}
+
+/// Perl's Net::Etcd takes the first chunk for the whole response. With a `Content-Length`, AnyEvent::HTTP 2.25 gives it only
+/// the first 2 KiB.
+#[tokio::test]
+async fn a_long_response_is_one_chunk_wherever_its_values_are() {
+    for flags in [&[][..], &["--value-memory-bytes=0"]] {
+        let (server, client) = start(flags);
+        client.ok("LeaseGrant", json!({"ID": 7, "TTL": 600})).await;
+        for number in 0..300 {
+            let (name, value) = (format!("k{number:0200}"), "v".repeat(5_000 + number));
+            let put = json!({"key": bytes(&name), "value": bytes(&value), "lease": 7});
+            client.ok("Put", put).await;
+        }
+        client.ok("Defragment", json!({})).await;
+        let socket = &mut BufReader::new(TcpStream::connect(server.client_address()).unwrap());
+        let count = |list: &Value| list.as_array().unwrap().len();
+        for limit in [1, 10, 300] {
+            let range = json!({"key": bytes("k"), "range_end": bytes("l"), "limit": limit});
+            let found = only_chunk(socket, "kv/range", &range);
+            assert_eq!(found["kvs"], client.ok("Range", range.clone()).await["kvs"]);
+            let txn = only_chunk(
+                socket,
+                "kv/txn",
+                &json!({"success": [{"request_range": range}]}),
+            );
+            assert_eq!(count(&txn["responses"][0]["response_range"]["kvs"]), limit);
+        }
+        let lease = only_chunk(socket, "lease/timetolive", &json!({"ID": 7, "keys": true}));
+        assert_eq!(count(&lease["keys"]), 300);
+        let delete = json!({"key": bytes("k"), "range_end": bytes("l"), "prev_kv": true});
+        assert_eq!(
+            count(&only_chunk(socket, "kv/deleterange", &delete)["prev_kvs"]),
+            300
+        );
+    }
+}
+
+/// Go's `bufio.Scanner` and Python's `asyncio` take no longer lines by default.
+#[tokio::test]
+async fn the_lines_of_a_snapshot_are_shorter_than_64_kib_as_in_etcd() {
+    let (server, client) = start(&[]);
+    let put = json!({"key": bytes("k"), "value": bytes(&"v".repeat(700_000))});
+    client.ok("Put", put).await;
+    let mut response = send(
+        server.client_address(),
+        "POST /v3/maintenance/snapshot",
+        &[],
+        "{}",
+    )
+    .await;
+    let text = response.read(false).await;
+    let longest = text.lines().map(str::len).max();
+    assert!(
+        text.len() > 700_000 && longest < Some(64 << 10),
+        "{longest:?}"
+    );
+}
+
+/// As observed on etcd 3.5.37. etcd 3.6 has renamed the fields of errors, and rejects such a compare.
+#[tokio::test]
+async fn clients_of_etcd_3_5_find_their_error_fields_and_may_send_every_target_of_a_compare() {
+    let (server, client) = start(&[]);
+    let call = async |path, body| {
+        let text = post(server.client_address(), path, None, body).await.1;
+        serde_json::from_str::<Value>(&text).unwrap()
+    };
+    client.ok("Put", key("a")).await;
+    let all_targets = r#"{"compare":[{"key":"YQ==","target":"MOD","version":0,"mod_revision":2,"value":"","lease":"0"}]}"#;
+    assert_eq!(call("kv/txn", all_targets).await["succeeded"], true);
+    let message = "etcdserver: key is not provided";
+    let expected = json!({"code": 3, "message": message, "error": message});
+    assert_eq!(call("kv/put", "{}").await, expected);
+    client.enable_auth().await;
+    let error = &call("maintenance/snapshot", "{}").await["error"];
+    assert_eq!(error["grpc_code"], error["code"]);
+    assert!(
+        error["http_code"].is_u64() && error["http_status"].is_string(),
+        "{error}"
+    );
 }

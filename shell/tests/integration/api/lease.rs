@@ -317,3 +317,25 @@ fn a_keep_alive_that_waited_returns_the_revision_of_its_arrival() {
 
 /// Enough leases for several batches.
 const LEASES_AT_ONCE: i64 = 2_000;
+
+/// Vitess 0.24 tells a lock from data by this field. etcd 3.7.5 leaves it out, but 3.4 to 3.6 do not.
+#[tokio::test]
+async fn a_range_without_values_has_the_leases() {
+    use metastore_test_support::json_client::{bytes, start};
+    use serde_json::json;
+
+    let (_server, client) = start(&[]);
+    client.ok("LeaseGrant", json!({"ID": 7, "TTL": 600})).await;
+    let put = json!({"key": bytes("lock"), "value": bytes("v"), "lease": 7});
+    client.ok("Put", put).await;
+    let range = json!({"key": bytes("l"), "range_end": bytes("m"), "keys_only": true});
+    let txn = json!({"success": [{"request_range": range}]});
+    for response in [
+        &client.ok("Range", range.clone()).await,
+        &client.ok("RangeStream", range).await["range_response"],
+        &client.ok("Txn", txn).await["responses"][0]["response_range"],
+    ] {
+        let kv = &response["kvs"][0];
+        assert!(kv["lease"] == "7" && kv["value"].is_null(), "{response}");
+    }
+}

@@ -272,3 +272,30 @@ fn a_stopping_server_ends_its_watches_with_unavailable() {
         assert_eq!(ended.code(), Code::Unavailable, "{ended:?}");
     });
 }
+
+/// APISIX 3.18 resumes after the revision in the last header. etcd's headers have the current revision.
+#[tokio::test]
+async fn a_client_that_resumes_after_each_header_of_a_backlog_loses_nothing() {
+    let mut server = ServerProcess::metastore(&["--unsafe-no-fsync"]);
+    server.start();
+    let mut connection = server.connect().await;
+    let mut expected = Vec::new();
+    for _ in 0..300 {
+        expected.push(put(&mut connection, b"route", vec![7; 2_000]).await);
+    }
+    let (mut received, mut start_revision, mut streams) = (Vec::new(), 2, 0);
+    while start_revision <= expected[299] {
+        let mut stream = WatchStream::open(&mut connection).await;
+        let request = WatchCreateRequest {
+            start_revision,
+            ..on(b"route")
+        };
+        let created = stream.create(request).await;
+        assert_eq!(revision_of(created.header.as_ref()), expected[299]);
+        let response = stream.next().await.unwrap();
+        received.extend(revisions(&response));
+        (start_revision, streams) = (revision_of(response.header.as_ref()) + 1, streams + 1);
+    }
+    assert_eq!(received, expected);
+    assert!(streams > 1, "the backlog is longer than one response");
+}

@@ -1,7 +1,6 @@
 //! The first start of members, and its errors.
 
 use std::{
-    fs,
     io::{ErrorKind, Read, Write},
     net::TcpStream,
     path::Path,
@@ -171,9 +170,8 @@ fn members_of_another_cluster_are_rejected_and_both_sides_log_it() {
 }
 
 /// Fills an empty data directory as a process leaves it that was killed after it wrote its identity and before its
-/// first log entry. `identity` is the content of that file.
-fn write_identity_only(root: &Path, identity_file: &[u8]) {
-    let identity: MemberIdentity = serde_json::from_slice(identity_file).expect("an identity");
+/// first log entry.
+fn write_identity_only(root: &Path, identity: MemberIdentity) {
     let mut data = DataDir::open(root).expect("an empty directory");
     let options = WalOptions::default();
     Wal::create(
@@ -193,9 +191,9 @@ fn killed_before_the_first_entry(count: usize) -> Cluster {
     for member in &mut cluster.members {
         member.stop();
         let root = member.data_dir();
-        let identity_file = fs::read(root.join("identity")).expect("an identity");
+        let identity = crate::identity_of(member);
         member.wipe();
-        write_identity_only(&root, &identity_file);
+        write_identity_only(&root, identity);
     }
     cluster
 }

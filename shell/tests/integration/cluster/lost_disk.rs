@@ -25,7 +25,7 @@ async fn start_wiped_beside(member: &mut ServerProcess, slow: &ServerProcess) {
     slow.signal(libc::SIGSTOP);
     member.spawn();
     eventually("the member creates a data directory", async || {
-        let exists = member.data_dir().join("identity").exists();
+        let exists = member.has_identity();
         exists.then_some(()).ok_or_else(|| member.stderr())
     })
     .await;

@@ -108,15 +108,20 @@ async fn disk_use_returns_to_normal(server: &ServerProcess) {
     let put = client.ok("Put", json!({"key": bytes("last")})).await;
     let compact = json!({"revision": put["header"]["revision"], "physical": true});
     client.ok("Compact", compact).await;
-    // The reads that are still running, and then five request timeouts.
-    let deadline = Instant::now() + Duration::from_secs(90);
+    // Slow readers get up to nine request timeouts. Those of a read begin when it has been computed, which takes a minute on a
+    // busy machine. So the time counts from the last call that the member has logged, of which there are only so many.
+    let finished_calls = || server.stderr().matches("request stats").count();
+    let (mut calls, mut since) = (finished_calls(), Instant::now());
     loop {
         let files = fs::read_dir(server.data_dir().join("member/snap")).unwrap();
         let bytes: u64 = files.flat_map(|it| it?.metadata()).map(|it| it.len()).sum();
         if bytes < 20 << 20 {
             return assert!(peak_bytes(server) < MEMORY_BYTES, "{}", peak_bytes(server));
         }
-        assert!(Instant::now() < deadline, "{bytes} bytes are left");
+        if std::mem::replace(&mut calls, finished_calls()) != calls {
+            since = Instant::now();
+        }
+        assert!(since.elapsed().as_secs() < 90, "{bytes} bytes are left");
         sleep(Duration::from_millis(200)).await;
     }
 }

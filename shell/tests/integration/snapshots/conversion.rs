@@ -1,5 +1,7 @@
 //! Starts on the data directories of real etcd members, and returns to etcd.
 
+mod histories;
+
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::PathBuf;

@@ -92,12 +92,17 @@ impl<'a> Move<'a> {
 }
 
 /// Whether the clients may write. On a busy machine the target can be slower than they are, and then the command waits
-/// "until clients write less". So they pause once it has fallen far behind, and resume for the cut-over itself.
-fn keeps_up(folder: &Folder) -> bool {
+/// "until clients write less". So they pause once it has fallen far behind, and resume for the cut-over itself. Its
+/// preparation reports no lag, so there they write only `late_rounds` times.
+fn keeps_up(folder: &Folder, late_rounds: &Cell<u32>) -> bool {
     let log = fs::read_to_string(folder.path("log")).unwrap_or_default();
     let lag = |text: &str| text.split(' ').next()?.parse::<u32>().ok();
     let mut lags = log.split(", lag ").skip(1).filter_map(lag);
-    log.contains("preparing the cut-over") || lags.all(|it| it < 500)
+    match log.contains("preparing the cut-over") {
+        true if log.contains("stopped writes") => true,
+        true => late_rounds.replace(late_rounds.get().saturating_sub(1)) > 0,
+        false => lags.all(|it| it < 500),
+    }
 }
 
 async fn move_under_load(from: &Path, to: &Path) {
@@ -128,7 +133,9 @@ async fn move_under_load(from: &Path, to: &Path) {
         running.cut_over().await;
         (running, target)
     };
-    let ((running, target), acknowledged) = under_load(&source, || keeps_up(&folder), work).await;
+    let late_rounds = Cell::new(64);
+    let may_write = || keeps_up(&folder, &late_rounds);
+    let ((running, target), acknowledged) = under_load(&source, may_write, work).await;
     assert!(
         cluster::put(&source, "late", "1")
             .await

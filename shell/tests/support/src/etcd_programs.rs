@@ -24,6 +24,11 @@ pub fn etcd() -> PathBuf {
     program("METASTORE_TEST_ETCD", "etcd")
 }
 
+/// The release from which tests upgrade to [`etcd`]. By default it is the same.
+pub fn etcd_before() -> PathBuf {
+    env::var_os("METASTORE_TEST_ETCD_BEFORE").map_or_else(etcd, PathBuf::from)
+}
+
 /// The real etcdctl.
 pub fn etcdctl() -> PathBuf {
     program("METASTORE_TEST_ETCDCTL", "etcdctl")

@@ -82,7 +82,10 @@ pub async fn post(
 /// Converts a line from the JSON gateway into the [`Reply`] that the same gRPC call would give.
 pub fn reply(line: &str) -> Reply {
     let json: Value = serde_json::from_str(line).unwrap_or_else(|error| panic!("{error}: {line}"));
-    let json = json.get("result").or(json.get("error")).unwrap_or(&json);
+    let json = [&json["result"], &json["error"]]
+        .into_iter()
+        .find(|it| it.is_object())
+        .unwrap_or(&json);
     match json["code"].as_i64().and_then(|it| i32::try_from(it).ok()) {
         Some(code) => Err(format!(
             "{:?}: {}",

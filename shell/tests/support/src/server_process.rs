@@ -169,6 +169,13 @@ impl ServerProcess {
         resize
     }
 
+    /// Whether its data directory has an identity. The file moves inwards while the server runs.
+    pub fn has_identity(&self) -> bool {
+        ["identity", "member/identity"]
+            .iter()
+            .any(|it| self.data_dir().join(it).exists())
+    }
+
     /// Removes its data directory.
     pub fn wipe(&mut self) {
         assert!(self.process.is_none(), "the server runs");

@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_only_leaves_out_values_and_leases() {
+    fn keys_only_leaves_out_values_but_not_leases() {
         let range_query = RangeQuery {
             interval: (b"a".to_vec(), Vec::new()),
             keys_only: true,

@@ -50,7 +50,8 @@ pub enum Guarantee {
     /// The previous record is the key's record at the preceding revision. It is sent if it was requested, exists and is
     /// not compacted.
     PrevKv,
-    /// The revision in a header is committed, is at least that of the response's events, and never decreases.
+    /// The revision in a header is committed, and is at least that of the response's events, but below that of the next event.
+    /// It never decreases, except from the creation to events from the history.
     Header,
     /// A watcher's first response is its only create response, and all its responses have the same id. Nothing follows
     /// its cancellation, and it is rejected only for a valid reason.

@@ -8,7 +8,7 @@ use std::time::Duration;
 use metastore_core::raft::layout;
 use metastore_core::raft::types::Vote;
 use metastore_core::storage::wal::Record;
-use metastore_disk::data_dir::DataDir;
+use metastore_disk::data_dir::{DataDir, MemberIdentity};
 use metastore_disk::files::{Files, write_atomically};
 
 use super::page_cache::PageCache;
@@ -226,5 +226,26 @@ fn no_crashes_during_the_first_start_leave_a_directory_that_is_refused() {
             None,
             "seed {seed}"
         );
+    }
+}
+
+#[test]
+fn no_crashes_during_the_move_into_the_folder_member_lose_the_identity() {
+    let identity = MemberIdentity::new(1, 2, "m2".into());
+    for seed in 0..5_000 {
+        let mut disk = disk(seed);
+        let open = |files: &Arc<_>| DataDir::open_in(Arc::clone(files), Path::new(DATA_DIR));
+        let claimed = open(&disk.files).and_then(|mut it| it.claim(identity.clone()));
+        claimed.expect("nothing fails");
+        for _ in 0..3 {
+            let moved = || open(&disk.files).and_then(|mut it| it.move_into_member());
+            disk.files.interrupt(|| moved().is_ok());
+            if disk.rng.permille(500) {
+                disk.lose_power();
+            }
+        }
+        disk.lose_power();
+        let data = open(&disk.files).unwrap_or_else(|it| panic!("seed {seed}: {it}"));
+        assert_eq!(data.identity(), Some(&identity), "seed {seed}");
     }
 }

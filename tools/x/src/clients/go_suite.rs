@@ -109,10 +109,14 @@ fn runner(place: &Place) -> Child {
     Child::new(tests(place), "-test.v -test.parallel=8 -test.timeout=4m")
 }
 
-/// Runs the tests. Every test that the binary lists counts as failed unless it reports that it passed.
 fn ends(place: &Place, runner: Child) -> Result<Vec<Ended>, Failure> {
-    let listed = Child::new(tests(place), "-test.list=.").output()?;
-    let path = place.built.join("tests.log");
+    ends_of(&tests(place), runner)
+}
+
+/// Runs the tests. Every test that the binary lists counts as failed unless it reports that it passed.
+pub(super) fn ends_of(tests: &str, runner: Child) -> Result<Vec<Ended>, Failure> {
+    let listed = Child::new(tests, "-test.list=^Test").output()?;
+    let path = PathBuf::from(format!("{tests}.log"));
     let outcome = runner.run_into(&path);
     let log = fs::read_to_string(&path).map_err(broken(&path))?;
     print!("{log}");

@@ -60,7 +60,13 @@ async fn a_single_member_without_its_directory_refuses_writes_and_still_saves_a_
 async fn a_member_notices_each_file_that_is_moved_and_goes_on_when_it_is_back() {
     let (server, _) = start().await;
     let moved = server.data_dir().with_file_name("moved");
-    for name in ["identity", "version", "member/snap", "member/wal", SEGMENT] {
+    for name in [
+        "member/identity",
+        "member/version",
+        "member/snap",
+        "member/wal",
+        SEGMENT,
+    ] {
         let path = server.data_dir().join(name);
         fs::rename(&path, &moved).unwrap();
         reports(&server, name).await;
@@ -72,7 +78,10 @@ async fn a_member_notices_each_file_that_is_moved_and_goes_on_when_it_is_back() 
 
 #[tokio::test]
 async fn a_member_notices_files_that_are_emptied_or_replaced_by_a_copy() {
-    for (name, problem) in [("identity", "it is empty"), (SEGMENT, "is gone or empty")] {
+    for (name, problem) in [
+        ("member/identity", "it is empty"),
+        (SEGMENT, "is gone or empty"),
+    ] {
         let (server, _) = start().await;
         fs::write(server.data_dir().join(name), "").unwrap();
         reports(&server, problem).await;

@@ -195,11 +195,11 @@ impl Packer<'_> {
             let count = (1 + usize::from(cut % 3)).min(revisions.len());
             let bundle: Vec<Event> = revisions.drain(..count).flatten().cloned().collect();
             passed = revision_of(bundle.last().expect("revisions have events"));
-            let ahead = (passed + i64::from(cut / 8 % 3)).min(history.revision());
-            self.newest = self.newest.max(ahead);
-            self.send(bundle, cut);
             let next = revisions.first().map(|next| revision_of(&next[0]));
             let reached = next.map_or(history.revision(), |next| next - 1);
+            let covered = (passed + i64::from(cut / 8 % 3)).min(reached);
+            self.newest = self.newest.max(covered);
+            self.send(bundle, covered, cut);
             if cut.is_multiple_of(2) && reached >= self.newest {
                 passed = reached;
                 self.newest = reached;
@@ -218,20 +218,20 @@ impl Packer<'_> {
     }
 
     /// Sends one response, or its fragments.
-    fn send(&mut self, mut events: Vec<Event>, cut: u8) {
+    fn send(&mut self, mut events: Vec<Event>, revision: i64, cut: u8) {
         let most = 1 + usize::from(cut / 16);
         while self.create.fragment && events.len() > most {
             let rest = events.split_off(most);
             self.responses.push(WatchResponse {
                 events,
                 fragment: true,
-                ..response(self.newest)
+                ..response(revision)
             });
             events = rest;
         }
         self.responses.push(WatchResponse {
             events,
-            ..response(self.newest)
+            ..response(revision)
         });
     }
 

@@ -169,6 +169,17 @@ proptest! {
     }
 
     #[test]
+    fn a_header_that_covers_the_next_event_is_noticed(mut served in served()) {
+        prop_assume!(!served.create.fragment);
+        let mut with_events = served.responses.iter_mut().filter(|it| !it.events.is_empty());
+        let (Some(first), Some(second)) = (with_events.next(), with_events.next()) else {
+            return Err(TestCaseError::reject("it needs two responses"));
+        };
+        first.header = Some(ResponseHeader { revision: revision_of(&second.events[0]), ..ResponseHeader::default() });
+        prop_assert_eq!(check(&served), Some(Guarantee::Header));
+    }
+
+    #[test]
     fn a_wrong_previous_record_is_noticed(mut served in served(), pick: prop::sample::Index) {
         let positions = positions(&served);
         prop_assume!(!positions.is_empty());

@@ -40,10 +40,10 @@ pub(super) fn check_bookmarks(delivered: &Delivered<'_>) -> Result<(), Violation
     Ok(())
 }
 
-/// Checks that a header carries the member's revision at the time the response was created.
+/// Checks that a header covers the events of its response and no later one, so that a client may resume after it.
 pub(super) fn check_headers(delivered: &Delivered<'_>) -> Result<(), Violation> {
     let violation = |details: String| Err(Violation::new(Guarantee::Header, details));
-    let mut newest = 0;
+    let (mut newest, mut created, mut count) = (0, 0, 0);
     for (response, positions) in delivered.watched.responses.iter().zip(&delivered.received) {
         let revision = header_revision(response);
         if response.compact_revision != 0 {
@@ -58,13 +58,26 @@ pub(super) fn check_headers(delivered: &Delivered<'_>) -> Result<(), Violation> 
             let last = delivered.describe(*last);
             return violation(format!("a header at {revision} brought {last}"));
         }
-        if revision < newest {
-            return violation(format!("a header went back from {newest} to {revision}"));
+        count += positions.len();
+        if let Some(due) = delivered.expected.get(count)
+            && !(positions.is_empty() || response.fragment)
+            && due.0 <= revision
+        {
+            let due = delivered.describe(*due);
+            return violation(format!("a header at {revision} came before {due}"));
+        }
+        // Events from the history are older than the watcher.
+        let least = newest.max(if positions.is_empty() { created } else { 0 });
+        if revision < least {
+            return violation(format!("a header went back from {least} to {revision}"));
         }
         if revision > delivered.history.revision() {
             return violation(format!("a header at {revision}, not committed yet"));
         }
-        newest = revision;
+        match response.created {
+            true => created = revision,
+            false => newest = revision,
+        }
     }
     Ok(())
 }
