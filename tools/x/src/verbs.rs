@@ -186,10 +186,13 @@ pub(crate) fn releases(arguments: &[String]) -> Outcome {
         let path = |release, name| {
             tools::earlier_etcd(release).map(|it| it.join(name).display().to_string())
         };
-        for tests in [
-            "--test integration -- --ignored --nocapture snapshots::conversion::histories",
-            "--test differential -- --include-ignored --nocapture every_response_equals_etcds",
-        ] {
+        // etcd 3.5.16 itself breaks a guarantee that the differential test checks: it reports progress before a watcher's start.
+        let is_compared = *release != "3.5.16";
+        let conversions =
+            "--test integration -- --ignored --nocapture snapshots::conversion::histories";
+        let differential =
+            "--test differential -- --include-ignored --nocapture every_response_equals_etcds";
+        for tests in std::iter::once(conversions).chain(is_compared.then_some(differential)) {
             cargo_test(tests)
                 .variable("METASTORE_TEST_ETCD", path(release, "etcd")?)
                 .variable("METASTORE_TEST_ETCDUTL", path(release, "etcdutl")?)
