@@ -1,7 +1,5 @@
 # The number of pods. The cluster grows and shrinks with it.
 replicas: 3
-# The number of members, if it is to be lower. Set it first when you remove half of the pods or more at once.
-members: null
 
 image:
   # No image is published yet. Build one with `cargo x package image`, and push it to your registry.
@@ -22,10 +20,10 @@ resources:
   requests: {cpu: 100m, memory: 1Gi}
   limits: {memory: 1Gi}
 
-# Either secretName or issuerRef turns on TLS for clients and between members. Decide this before the first install.
+# Either secretName or issuerRef turns on TLS for clients and between members. That cannot be changed after the install.
 tls:
   # A secret with tls.crt, tls.key and ca.crt. The certificate must be valid for servers and clients, and name
-  # *.NAME-members.NAMESPACE.svc.cluster.local and NAME.NAMESPACE.svc.
+  # *.NAME-members.NAMESPACE.svc.cluster.local, NAME.NAMESPACE.svc, and any other name that your clients use.
   secretName: ""
   # A cert-manager issuer that provides ca.crt, such as {name: my-ca, kind: Issuer}.
   issuerRef: {}
@@ -33,7 +31,7 @@ tls:
   clientCertAuth: false
 
 auth:
-  # A secret with the key "password". A job creates the user root with it, and enables authentication.
+  # A secret with the key "password". The members create the user root with it, and enable authentication before they serve.
   rootPasswordSecret: ""
 
 backup:
@@ -45,10 +43,10 @@ backup:
   changesInterval: 10s
   retention: 24
 
-# What to do after a majority of the volumes is lost. Set one of these, and unset it once it has taken effect.
+# What to do after a majority of the volumes is lost. Set one of these, and set it back to its default once it has taken effect.
 recovery:
-  # Run only the pod with this number, as the only member.
-  forceNewClusterFrom: null
+  # Run only the pod with this number, as the only member. -1 turns that off.
+  forceNewClusterFrom: -1
   # Stop all pods, and restore backup.url into the empty volume of pod 0.
   restore: false
   restoreArgs: []

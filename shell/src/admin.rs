@@ -13,7 +13,7 @@ pub(crate) mod peer_queries;
 mod problems;
 pub(crate) mod space;
 mod state;
-mod status;
+pub(crate) mod status;
 
 use std::sync::Arc;
 
@@ -99,6 +99,11 @@ impl Admin for AdminService {
             membership_events: self.admin.membership_log.events(),
         };
         overview.problems = problems::find(&overview);
+        for problem in &mut overview.problems {
+            if let Some(hint) = self.admin.hints.find(&[&problem.remedy]) {
+                problem.remedy = format!("{} {hint}", problem.remedy);
+            }
+        }
         Ok(Response::new(overview))
     }
 

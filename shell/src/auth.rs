@@ -3,6 +3,7 @@
 
 mod jwt;
 mod passwords;
+pub(crate) mod root_user;
 mod tokens;
 mod worker;
 

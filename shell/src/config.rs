@@ -14,6 +14,7 @@ mod error;
 mod feature_gates;
 pub mod flag_table;
 mod help;
+mod hints;
 mod member_list;
 mod monitoring;
 mod security;
@@ -37,6 +38,7 @@ pub use backup::BackupConfig;
 pub use discovery::{Discovery, DiscoveryService};
 pub use error::{ConfigError, Setting, SettingOrigin};
 pub use help::{ETCD_CLUSTER_VERSION, ETCD_VERSION, SOURCES, description, usage, version_text};
+pub use hints::Hints;
 pub use metastore_client::url::{Endpoint, Scheme, Url, UrlError};
 pub use metastore_core::config::AutoCompaction;
 pub use monitoring::{LogRotation, TracingConfig};
@@ -279,6 +281,8 @@ pub struct AuthConfig {
     pub token_ttl: Duration,
     /// Cost of hashing a password, 4 to 31.
     pub bcrypt_cost: u32,
+    /// The environment variable with the password that root gets if a start finds auth disabled.
+    pub root_password_env: Option<String>,
 }
 
 /// The TLS settings for either clients or peers.
@@ -337,6 +341,8 @@ pub struct LogConfig {
     pub outputs: Vec<LogOutput>,
     /// How files among them are rotated, or `None` if they are not.
     pub rotation: Option<LogRotation>,
+    /// The advice that is added to warnings and errors.
+    pub hints: Hints,
 }
 
 /// The lowest level that is logged.

@@ -26,7 +26,7 @@ use tracing_subscriber::registry::Registry;
 use tracing_subscriber::{Layer, reload};
 
 use self::file::LogFile;
-use crate::config::{LogConfig, LogFormat, LogLevel, LogOutput, LogRotation};
+use crate::config::{Hints, LogConfig, LogFormat, LogLevel, LogOutput, LogRotation};
 
 /// The target of the events that have the level `fatal`, which `tracing` lacks.
 const FATAL: &str = "fatal";
@@ -81,6 +81,7 @@ fn subscriber(
 ) {
     let lines = Lines {
         format: config.format,
+        hints: config.hints.clone(),
         sinks,
     };
     let (filter, levels) = reload::Layer::new(filter(config.level));
@@ -153,12 +154,13 @@ impl Sink {
 /// Formats each event once, and writes it to all outputs.
 struct Lines {
     format: LogFormat,
+    hints: Hints,
     sinks: Vec<Sink>,
 }
 
 impl<S: Subscriber> Layer<S> for Lines {
     fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
-        let line = line::format(self.format, chrono::Utc::now(), event);
+        let line = line::format(self.format, &self.hints, chrono::Utc::now(), event);
         for sink in &self.sinks {
             // There is no place to report an error, and a full or closed output must not stop the member.
             let _ = sink.write(line.as_bytes());

@@ -43,6 +43,7 @@ mod http2_response;
 mod membership_monitor;
 mod one_chunk;
 mod options;
+mod readiness;
 mod router;
 mod take_over;
 mod tasks;
@@ -54,9 +55,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use metastore_core::api::response::MemberInfo;
 use metastore_core::state::checkpoint::BadMetadata;
-use metastore_core::state::published::Published;
 pub use metastore_core::survey::joiner::Owner;
 use metastore_disk::data_dir::MemberIdentity;
 use metastore_disk::data_dir::{DataDir, DataDirError};
@@ -67,13 +66,15 @@ use metastore_disk::wal_reader::WalReader;
 use tokio::sync::watch;
 
 use self::connections::{ConnectionOptions, Connections, ThreadQueues};
+use self::readiness::{first_failure, wait_for_auth, wait_until_ready, wait_until_voting};
 use self::threads::MemberThread;
 use crate::access_log::AccessLog;
 use crate::admin::AdminState;
 use crate::admission::{Context, HeaderIds};
 use crate::auth::Authenticator;
+use crate::auth::root_user::RootUser;
+use crate::backup::Backups;
 use crate::backup::location::Location;
-use crate::backup::{Backups, PendingReadiness};
 use crate::cluster::bootstrap::Bootstrap;
 use crate::cluster::peer_urls::check_advertised;
 use crate::config::{ClusterState, Config, Side};
@@ -86,7 +87,6 @@ use crate::flight_recorder::ring::Recording;
 use crate::member::compacted_views::CompactedViews;
 use crate::member::compaction_hashes::CompactionHashes;
 use crate::member::conflicts::Conflicts;
-use crate::member::driver::Readiness;
 use crate::member::handle::{MemberCall, MemberHandle};
 use crate::member::membership_log::MembershipLog;
 use crate::member::queue::{self, CallQueue};
@@ -96,7 +96,7 @@ use crate::peers::admin::AdminQueue;
 use crate::peers::{Dialer, PeerConnectivity, PeerThread};
 use crate::sync::Instant;
 use crate::sync::mpsc::Sender;
-use crate::sync::mpsc::{Receiver, RecvTimeoutError, channel, sync_channel};
+use crate::sync::mpsc::{Receiver, channel, sync_channel};
 use crate::tls::Tls;
 use crate::transport::connection_limits::ConnectionLimits;
 use crate::transport::connection_limits::{self, TooFewFiles};
@@ -192,10 +192,6 @@ pub struct Server {
     _data: DataDir,
 }
 
-/// How long a start waits until a leader has committed this member's attributes, and this member votes if it is to
-/// vote.
-const READY_TIMEOUT: Duration = Duration::from_secs(5);
-
 /// How long a stop waits until another member leads, in addition to four round trips.
 const STEP_DOWN_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -286,6 +282,7 @@ impl Server {
         let handle = MemberHandle::new(calls.clone(), published);
         let _monitors = shared.spawn_monitors(config, &data, wal_reader, &handle)?;
         wait_until_voting(config, identity, &handle, &shared, &stopped)?;
+        wait_for_auth(config, &handle, &queues, &stopped)?;
         let unready = wait_until_ready(config, &handle, readiness, &stopped)?;
         disk_monitor::move_into_member(&config.data_dir, &Arc::clone(&handle.published()));
         let options = shared.connection_options(config, &peers.connectivity());
@@ -475,77 +472,6 @@ impl Shared {
     }
 }
 
-/// In the state `auto`, starts the monitor and waits until the member votes. A learner would answer clients with errors,
-/// whereas a closed port sends them to another member.
-fn wait_until_voting(
-    config: &Config,
-    identity: &MemberIdentity,
-    member: &MemberHandle,
-    shared: &Shared,
-    stopped: &Receiver<Stopped>,
-) -> Result<(), StartError> {
-    if !config.is_managed() {
-        return Ok(());
-    }
-    let (member_id, log) = (identity.member_id, shared.membership_log.clone());
-    membership_monitor::spawn(config.clone(), member_id, member.clone(), log)?;
-    let lists = |members: &[MemberInfo]| {
-        members
-            .iter()
-            .any(|it| it.id == member_id && !it.is_learner)
-    };
-    let votes = |it: &Published| {
-        it.has_yielded
-            || lists(&it.members) && (it.leader.is_none() || lists(&it.committed_members))
-    };
-    let mut next_report = Instant::now() + READY_TIMEOUT;
-    while !votes(&member.published()) {
-        if let Ok(stopped) = stopped.recv_timeout(config.heartbeat_interval) {
-            return Err(stopped.into());
-        }
-        if Instant::now() >= next_report {
-            next_report = Instant::now() + READY_TIMEOUT;
-            let has_leader = member.published().leader.is_some();
-            tracing::info!(
-                has_leader,
-                "this member is catching up, and serves clients once it votes"
-            );
-        }
-    }
-    Ok(())
-}
-
-/// Waits for a while until the member is ready. Gives `readiness` back if it is not.
-fn wait_until_ready(
-    config: &Config,
-    member: &MemberHandle,
-    readiness: Receiver<Readiness>,
-    stopped: &Receiver<Stopped>,
-) -> Result<PendingReadiness, StartError> {
-    let unready = match readiness.recv_timeout(READY_TIMEOUT) {
-        Ok(_) => None,
-        Err(RecvTimeoutError::Timeout) => {
-            tracing::warn!(
-                waited = ?READY_TIMEOUT,
-                "this member has not joined a leader yet; serving only requests that need no leader"
-            );
-            Some(readiness)
-        }
-        Err(RecvTimeoutError::Disconnected) => return Err(first_failure(stopped)),
-    };
-    if let Some(warning) = config.exposure(member.published().auth.is_enabled()) {
-        tracing::warn!("{warning}");
-    }
-    Ok(unready)
-}
-
-fn first_failure(stopped: &Receiver<Stopped>) -> StartError {
-    stopped
-        .recv()
-        .expect("the signals thread has a sender")
-        .into()
-}
-
 impl From<Stopped> for StartError {
     fn from(stopped: Stopped) -> Self {
         Self::Data(match stopped {
@@ -584,8 +510,9 @@ fn start_recorder(
     Ok(Some(recorder))
 }
 
-/// The keys of tokens, and the TLS of clients and of members.
+/// The keys of tokens, and the TLS of clients and of members. A missing password of root is found here too, before any join.
 fn load_keys(config: &Config) -> anyhow::Result<(Authenticator, Option<Tls>, Dialer)> {
+    RootUser::of(&config.auth)?;
     Ok((
         Authenticator::new(&config.auth)?,
         Tls::start(config, Side::Client)?,

@@ -1,5 +1,7 @@
-//! The parts of the server that the `metastore` commands share with it: file formats, IDs and certificate checks.
+//! The parts of the server that the `metastore` commands share with it: file formats, IDs, and checks of
+//! certificates and of health.
 
+pub use crate::admin::status::is_working_voter;
 pub use crate::backup::location::Location;
 pub use crate::backup::names as backup_names;
 pub use crate::cluster::ids::{ClusterIds, initial_ids};

@@ -34,3 +34,18 @@ metadata:
   labels:
     {{- include "metastore.labels" (first .) | nindent 4 }}
 {{- end }}
+
+{{/* The number of the pod that is forced, or nothing. Chart 0.2.0 had null in place of -1. */}}
+{{- define "metastore.forced" -}}
+{{- $number := .Values.recovery.forceNewClusterFrom }}
+{{- if and (not (kindIs "invalid" $number)) (ge (int $number) 0) }}{{ int $number }}{{ end }}
+{{- end }}
+
+{{/* The text of --initial-cluster-file. */}}
+{{- define "metastore.members" -}}
+{{- $name := include "metastore.name" . }}
+{{- $forced := include "metastore.forced" . }}
+{{- range empty $forced | ternary (until (int .Values.replicas)) (list $forced) }}
+{{- printf "%s-%v=%s://%s-%v.%s:2380\n" $name . (include "metastore.scheme" $) $name . (include "metastore.domain" $) }}
+{{- end }}
+{{- end }}

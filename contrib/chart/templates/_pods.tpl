@@ -2,13 +2,17 @@
 {{- define "metastore.pod" -}}
 # The variables of a service named metastore or etcd would be read as flags.
 enableServiceLinks: false
-automountServiceAccountToken: false
-serviceAccountName: {{ .Values.serviceAccountName | quote }}
 priorityClassName: {{ .Values.priorityClassName | quote }}
 securityContext: {{ toJson .Values.podSecurityContext }}
 imagePullSecrets: {{ toJson .Values.image.pullSecrets }}
 nodeSelector: {{ toJson .Values.nodeSelector }}
 tolerations: {{ toJson .Values.tolerations }}
+{{- end }}
+
+{{/* The account of the pods that hold data. They need no access to the Kubernetes API. */}}
+{{- define "metastore.account" -}}
+automountServiceAccountToken: false
+serviceAccountName: {{ .Values.serviceAccountName | quote }}
 {{- end }}
 
 {{- define "metastore.container" -}}

@@ -2,17 +2,16 @@
 {{- $scheme := include "metastore.scheme" . }}
 {{- $tls := include "metastore.tlsSecret" . }}
 {{- $url := printf "%s://$(POD_NAME).%s" $scheme (include "metastore.domain" .) }}
-{{- $isForced := not (kindIs "invalid" .Values.recovery.forceNewClusterFrom) }}
-{{- if and .Values.tls.clientCertAuth (not $tls) }}{{ fail "tls.clientCertAuth needs tls.secretName or tls.issuerRef" }}{{ end }}
+{{- $forced := include "metastore.forced" . }}
 apiVersion: apps/v1
 kind: StatefulSet
 {{ include "metastore.metadata" (list . "") }}
 spec:
   {{- if .Values.recovery.restore }}
   replicas: 0
-  {{- else if $isForced }}
+  {{- else if $forced }}
   replicas: 1
-  ordinals: {start: {{ .Values.recovery.forceNewClusterFrom }}}
+  ordinals: {start: {{ $forced }}}
   {{- else }}
   replicas: {{ .Values.replicas }}
   {{- end }}
@@ -29,7 +28,8 @@ spec:
       annotations: {{ toJson .Values.podAnnotations }}
     spec:
       {{- include "metastore.pod" . | nindent 6 }}
-      terminationGracePeriodSeconds: 45
+      {{- include "metastore.account" . | nindent 6 }}
+      terminationGracePeriodSeconds: 70
       affinity:
         podAntiAffinity:
           {{- $selector := dict "matchLabels" (include "metastore.labels" . | fromYaml) }}
@@ -66,6 +66,9 @@ spec:
             - --trusted-ca-file=/tls/ca.crt
             - --client-cert-auth
             {{- end }}
+            {{- if .Values.auth.rootPasswordSecret }}
+            - --root-password-env=ETCDCTL_PASSWORD
+            {{- end }}
             {{- if .Values.backup.url }}
             - {{ print "--backup-url=" .Values.backup.url | quote }}
             - --backup-interval={{ .Values.backup.interval }}
@@ -75,7 +78,7 @@ spec:
             {{- if .Values.recovery.bootstrapDespiteBackups }}
             - --bootstrap-despite-backups
             {{- end }}
-            {{- if $isForced }}
+            {{- if $forced }}
             - --force-new-cluster
             {{- end }}
             {{- range .Values.extraArgs }}
@@ -83,6 +86,7 @@ spec:
             {{- end }}
           env:
             - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
+            - {name: METASTORE_HINTS, value: {{ .Files.Get "hints.yaml" | fromYaml | toJson | quote }}}
             - {name: ETCDCTL_ENDPOINTS, value: "{{ $url }}:2379"}
             {{- include "metastore.credentials" . | indent 12 }}
           {{- with .Values.backup.secretName }}
@@ -107,7 +111,7 @@ spec:
             timeoutSeconds: 5
           lifecycle:
             preStop:
-              exec: {command: [metastore, drain, --timeout=25s]}
+              exec: {command: [metastore, drain, --wait, --timeout=50s]}
           resources: {{ toJson .Values.resources }}
           volumeMounts:
             - {name: data, mountPath: /data}

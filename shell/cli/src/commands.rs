@@ -4,6 +4,7 @@
 //! etcdctl or etcdutl has the same command, the flags have the same names.
 
 mod backups;
+mod chart_hook;
 mod check;
 mod connection;
 mod console;
@@ -51,6 +52,7 @@ enum Command {
     Quota(quota::Quota),
     Drain(drain::Drain),
     EnableAuth(enable_auth::EnableAuth),
+    ChartHook(chart_hook::ChartHook),
     /// Print the version of MetaStore, and that of the etcd API it serves
     Version,
 }
@@ -84,6 +86,7 @@ pub(crate) fn run() -> Result<()> {
     if matches!(
         command,
         Command::Migrate(_)
+            | Command::ChartHook(_)
             | Command::Snapshot(
                 Snapshot::Save(_) | Snapshot::Export(_) | Snapshot::Restore(_) | Snapshot::List(_)
             )
@@ -105,6 +108,7 @@ pub(crate) fn run() -> Result<()> {
             Command::Replay(it) => it.run().await,
             Command::Status(it) => it.run().await,
             Command::EnableAuth(it) => it.run().await,
+            Command::ChartHook(it) => it.run().await,
             Command::Top(it) => it.run().await,
             Command::Console(it) => it.run().await,
             Command::Who(it) => it.run().await,

@@ -90,6 +90,7 @@ fn read_config(log: &mut Option<LogConfig>) -> Result<Startup, ConfigError> {
 
 fn check(config: &Config, warnings: &[String]) -> Result<()> {
     let log = LogConfig {
+        hints: config.log.hints.clone(),
         rotation: None,
         level: LogLevel::Warn,
         format: LogFormat::Console,

@@ -46,6 +46,8 @@ pub enum ErrorKind {
     LeaseNotFound,
     /// The cluster version is too old for the request.
     NotCapable,
+    /// A drain was refused, because the other members have no quorum without this one.
+    EndsQuorum,
     /// Any other error, including those of the connection.
     Other,
 }
@@ -67,6 +69,7 @@ const KINDS: &[(&str, ErrorKind)] = &[
     ("already exists", ErrorKind::LeaseExists),
     ("lease not found", ErrorKind::LeaseNotFound),
     ("not capable", ErrorKind::NotCapable),
+    ("would end the quorum", ErrorKind::EndsQuorum),
 ];
 
 impl CallError {

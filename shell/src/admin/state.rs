@@ -9,7 +9,7 @@ use tokio::runtime::Handle;
 use super::counters::RecentCounters;
 use crate::admission::Context;
 use crate::clients::Clients;
-use crate::config::{Config, Console};
+use crate::config::{Config, Console, Hints};
 use crate::disk::troubles::Troubles;
 use crate::member::conflicts::Conflicts;
 use crate::member::membership_log::MembershipLog;
@@ -23,6 +23,7 @@ pub(crate) struct AdminState {
     pub(super) context: Context,
     pub(crate) clients: Clients,
     pub(crate) console: Console,
+    pub(super) hints: Hints,
     /// Without the certificate, which can change.
     pub(super) settings: MemberSettings,
     pub(super) client_tls: Option<Tls>,
@@ -56,6 +57,7 @@ impl AdminState {
             context,
             clients: Clients::default(),
             console,
+            hints: config.log.hints.clone(),
             client_tls,
             settings: MemberSettings {
                 max_txn_ops: config.max_txn_ops,

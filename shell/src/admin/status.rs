@@ -81,7 +81,7 @@ async fn fetch(admin: &AdminState) -> Result<Vec<MemberStatus>, Status> {
 }
 
 /// Whether a member can take part in a quorum now.
-pub(super) fn is_working_voter(member: &MemberStatus) -> bool {
+pub fn is_working_voter(member: &MemberStatus) -> bool {
     let is_working = member.error.is_empty()
         && member.leader != 0
         && member.lag <= LAG_MAX

@@ -159,6 +159,7 @@ impl Context {
             token: crate::config::AuthToken::Simple,
             token_ttl: Duration::from_secs(300),
             bcrypt_cost: 4,
+            root_password_env: None,
         };
         let context = Self {
             auth: Arc::new(Authenticator::new(&auth).expect("simple tokens need nothing")),

@@ -38,6 +38,14 @@ type Tags = [Option<hmac::Tag>; 2];
 /// It is locked while a password of its user is hashed.
 type LastPasswords = tokio::sync::Mutex<Tags>;
 
+/// Hashes a new password in the format that etcd uses.
+pub(super) fn hash(password: &str, cost: u32) -> Vec<u8> {
+    bcrypt::hash_with_salt(password, cost, random())
+        .expect("the cost is valid")
+        .format_for_version(bcrypt::Version::TwoA)
+        .into_bytes()
+}
+
 impl Passwords {
     /// `cost` is the bcrypt cost, from 4 to 31.
     pub(super) fn new(cost: u32) -> Self {
@@ -50,23 +58,16 @@ impl Passwords {
         }
     }
 
-    /// Hashes a new password in the format that etcd uses.
+    /// Runs [`hash`] on the thread for passwords.
     pub(crate) async fn hash(
         &self,
         password: String,
         deadline: Instant,
     ) -> Result<Vec<u8>, Overloaded> {
         let cost = self.cost;
-        let hash = self
-            .worker
-            .run(deadline, move || {
-                bcrypt::hash_with_salt(password, cost, random())
-            })
-            .await?;
-        Ok(hash
-            .expect("the cost is valid")
-            .format_for_version(bcrypt::Version::TwoA)
-            .into_bytes())
+        self.worker
+            .run(deadline, move || hash(&password, cost))
+            .await
     }
 
     /// Checks a password against the hash of an existing user.

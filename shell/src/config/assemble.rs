@@ -314,6 +314,7 @@ fn auth(settings: &FlagValues, warnings: &mut Vec<String>) -> AuthConfig {
             TOKEN_TTL_SECONDS,
         )),
         bcrypt_cost,
+        root_password_env: Some(settings.text("root-password-env")).filter(|it| !it.is_empty()),
     }
 }
 
@@ -391,6 +392,7 @@ fn metrics(settings: &FlagValues) -> MetricsLevel {
 
 pub(super) fn log(settings: &FlagValues) -> Result<LogConfig, ConfigError> {
     Ok(LogConfig {
+        hints: super::Hints::of(settings)?,
         rotation: super::monitoring::rotation(settings)?,
         level: match settings.text("log-level").as_str() {
             "debug" => LogLevel::Debug,

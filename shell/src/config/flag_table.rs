@@ -276,6 +276,7 @@ pub const SECTIONS: &[(&str, &[Flag])] = &[
     ("Auth", &[
         flag("auth-token", AuthToken, "simple", Supported, "The type of auth tokens: simple, or jwt,sign-method=RS256,priv-key=FILE[,pub-key=FILE][,ttl=5m]."),
         flag("bcrypt-cost", COUNT_32, "10", Supported, "The bcrypt cost for hashing passwords, from 4 to 31."),
+        flag("root-password-env", Text, "", Supported, "The name of an environment variable with a password. If authentication is disabled, the member enables it with this password for root before it serves clients. Not in etcd."),
         flag("auth-token-ttl", COUNT_32, "300", Supported, "Seconds after which an unused simple token expires."),
     ]),
     ("Backup", &[
@@ -289,6 +290,7 @@ pub const SECTIONS: &[(&str, &[Flag])] = &[
         flag("log-outputs", LogOutputs, "default", Supported, "A comma-separated list of log destinations: stderr, stdout or file paths. The value default means stderr."),
         flag("log-level", Choice(&["debug", "info", "warn", "warning", "error", "dpanic", "panic", "fatal"]), "info", Supported, "Minimum level to log: debug, info, warn, error, panic or fatal."),
         flag("log-format", Choice(&["json", "console"]), "json", Supported, "Format of log lines: json or console."),
+        flag("hints", Text, "", Supported, "A JSON object that maps phrases to advice for this deployment. The advice is added to each warning, error and diagnosis that has its phrase. Not in etcd."),
         flag("enable-log-rotation", Bool, "false", Supported, "Rotate the log file."),
         flag("log-rotation-config-json", Text, "{\"maxsize\": 100, \"maxage\": 0, \"maxbackups\": 0, \"localtime\": false, \"compress\": false}", Supported, "The size in MiB at which the log file is rotated, and the days and number of old files to keep; 0 keeps all."),
         flag("metrics", Lenient(&["basic", "extensive"]), "basic", Supported, "Level of detail of the metrics: basic, or extensive, which adds a latency histogram for each gRPC method."),

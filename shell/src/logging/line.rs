@@ -8,13 +8,21 @@ use serde_json::{Map, Value};
 use tracing::field::{Field, Visit};
 use tracing::{Event, Level, Metadata};
 
-use crate::config::LogFormat;
+use crate::config::{Hints, LogFormat};
 
 /// Formats an event, including the trailing newline.
-pub(super) fn format(format: LogFormat, time: DateTime<Utc>, event: &Event<'_>) -> String {
+pub(super) fn format(
+    format: LogFormat,
+    hints: &Hints,
+    time: DateTime<Utc>,
+    event: &Event<'_>,
+) -> String {
     let mut fields = Fields::default();
     event.record(&mut fields);
     let metadata = event.metadata();
+    if matches!(*metadata.level(), Level::WARN | Level::ERROR) {
+        fields.add_hint(hints);
+    }
     let level = match metadata.target() {
         super::FATAL => super::FATAL,
         _ => level_name(*metadata.level()),
@@ -97,6 +105,12 @@ struct Fields {
 }
 
 impl Fields {
+    fn add_hint(&mut self, hints: &Hints) {
+        let values = self.rest.iter().filter_map(|it| it.1.as_str());
+        let hint = hints.find(&Vec::from_iter(values.chain([self.message.as_str()])));
+        self.rest.extend(hint.map(|it| ("hint".into(), it.into())));
+    }
+
     fn push(&mut self, field: &Field, value: Value) {
         let key = match field.name() {
             "message" => {

@@ -37,6 +37,7 @@ impl Write for Closed {
 
 fn config(level: LogLevel, format: LogFormat) -> LogConfig {
     LogConfig {
+        hints: Default::default(),
         rotation: None,
         level,
         format,

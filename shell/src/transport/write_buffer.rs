@@ -9,6 +9,7 @@
 
 use std::future::{Future, poll_fn};
 use std::io;
+use std::mem::MaybeUninit;
 use std::net::SocketAddr;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
@@ -268,8 +269,30 @@ impl SocketState {
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<bool>> {
         let room = buf.remaining().min(self.frames.payload_left() + READ_BYTES);
-        let mut read = ReadBuf::new(buf.initialize_unfilled_to(room));
-        let polled = Pin::new(&mut self.io).poll_read(cx, &mut read);
+        // A part of `buf` must be zeroed before it is read into. Most reads are short or find nothing, so a copy costs less.
+        let mut short = [MaybeUninit::uninit(); READ_BYTES];
+        let (unchanged, has_ended) = if let Some(short) = short.get_mut(..room) {
+            let mut read = ReadBuf::uninit(short);
+            let unchanged = ready!(self.poll_and_scan(cx, &mut read))?;
+            buf.put_slice(&read.filled()[..unchanged]);
+            (unchanged, read.filled().is_empty())
+        } else {
+            let mut read = ReadBuf::new(buf.initialize_unfilled_to(room));
+            let unchanged = ready!(self.poll_and_scan(cx, &mut read))?;
+            let has_ended = read.filled().is_empty();
+            buf.advance(unchanged);
+            (unchanged, has_ended)
+        };
+        Poll::Ready(Ok(unchanged > 0 || has_ended))
+    }
+
+    /// Reads into the empty buffer `read`, and returns how many of its bytes are passed on unchanged.
+    fn poll_and_scan(
+        &mut self,
+        cx: &mut Context<'_>,
+        read: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<usize>> {
+        let polled = Pin::new(&mut self.io).poll_read(cx, read);
         self.turn.is_drained = polled.is_pending();
         ready!(polled)?;
         self.last_read = Instant::now();
@@ -290,9 +313,7 @@ impl SocketState {
             let head_bytes = *head_bytes;
             self.head.hold(head_bytes)?;
         }
-        let has_ended = bytes.is_empty();
-        buf.advance(unchanged);
-        Poll::Ready(Ok(unchanged > 0 || has_ended))
+        Poll::Ready(Ok(unchanged))
     }
 
     /// Writes as much of the buffer as the socket takes.

@@ -8,12 +8,16 @@ import time
 from pathlib import Path
 
 HOST = "10.77.0.1"
+ACCOUNT = "/var/run/secrets/kubernetes.io/serviceaccount"
+ROOT = Path(__file__).resolve().parents[3]
+BEGAN = time.monotonic()
+PASSED = []
 _numbers = itertools.count(2)
 
 
-def run(*command, **options):
+def run(*command, timeout=120, **options):
     """Returns the output of a command, and raises an AssertionError with that output if it fails."""
-    done = subprocess.run(list(map(str, command)), capture_output=True, text=True, timeout=120, **options)
+    done = subprocess.run(list(map(str, command)), capture_output=True, text=True, timeout=timeout, **options)
     assert done.returncode == 0, f"{command}: {done.stdout}{done.stderr}"
     return done.stdout
 
@@ -29,10 +33,33 @@ def eventually(attempt, seconds=90):
             time.sleep(0.3)
 
 
+def require(condition, message):
+    """An assertion for use in a lambda."""
+    assert condition, message
+
+
+def error_of(action):
+    try:
+        action()
+    except AssertionError as error:
+        return str(error)
+    raise AssertionError("it has succeeded")
+
+
+def background(name, *command, **options):
+    with open(f"{name}.log", "a") as log:
+        return subprocess.Popen(command, stdout=log, stderr=log, **options)
+
+
+def passed(what):
+    PASSED.append(f"{time.monotonic() - BEGAN:4.0f} s: {what}")
+    print(PASSED[-1])
+
+
 def prepare(image):
     """Unpacks the image into the working directory, and creates the network."""
     run("tar", "-xf", image)
-    for folder in ["config", "tls", "proc", "dev"]:
+    for folder in ["config", "tls", "proc", "dev", ACCOUNT.lstrip("/")]:
         Path("image", folder).mkdir(parents=True)
     run("tar", "-xf", json.loads(Path("manifest.json").read_text())[0]["Layers"][0], "-C", "image")
     run("mount", "-t", "tmpfs", "none", "/run")

@@ -1,31 +1,26 @@
-"""Takes a Kubernetes control plane under load through the ways of docs/operating/kubeadm.md, a leader kill and a drain."""
+"""Measures the pauses of a busy API server that knows all members, in a live migration, a leader kill and a drain.
+
+It has a single API server and no kubelets, so that they do not compete for the CPU. `kubelet/kubeadm.py` runs the guide.
+"""
 
 import http.client
 import itertools
 import json
 import os
 import re
-import shutil
 import signal
 import ssl
-import subprocess
 import sys
 import threading
 import time
 from pathlib import Path
 
-from containers import HOST, eventually, run
+from containers import HOST, background, eventually, require, run
 
 PAUSE_MAX = 1.0
 MAPS = "/api/v1/namespaces/default/configmaps"
-STOP_ETCD, MIGRATE = re.findall(r"```sh\n(.*?)```", Path("docs/operating/kubeadm.md").read_text(), re.S)
 os.chdir(sys.argv[1])
 PKI = Path("pki").resolve()
-
-
-def background(name, *command, **options):
-    with open(f"{name}.log", "a") as log:
-        return subprocess.Popen(command, stdout=log, stderr=log, **options)
 
 
 def wait_for_line(name, text):
@@ -71,10 +66,9 @@ class Cluster:
         for n in members:
             self.processes[n].wait()
 
-    def restore(self, tool, file):
+    def restore(self, file):
         for n in self.urls:
-            shutil.rmtree(f"{self.name}{n}", ignore_errors=True)
-            run(tool, "snapshot", "restore", file, *self.identity(n), f"--initial-cluster-token={file}")
+            run("metastore", "snapshot", "restore", file, *self.identity(n), f"--initial-cluster-token={file}")
 
     def leader(self):
         found = json.loads(run("etcdctl", "endpoint", "status", "-wjson", f"--endpoints={self.endpoints}"))
@@ -125,10 +119,6 @@ class Load:
         return max(pauses)
 
 
-def require(condition, message):
-    assert condition, message
-
-
 def start_api_server():
     Path("tokens").write_text("secret,admin,1,system:masters\n")
     flags = f"""--etcd-servers={old.endpoints} --etcd-cafile=pki/etcd/ca.crt --etcd-certfile=pki/apiserver-etcd-client.crt
@@ -147,12 +137,11 @@ def start_api_server():
 
 
 def live_move():
-    Path("stop-etcd").write_text(f"#!/bin/sh\n{STOP_ETCD}")
+    Path("stop-etcd").write_text("#!/bin/sh\npkill -KILL -x etcd\n")
     Path("stop-etcd").chmod(0o755)
-    script = MIGRATE.replace("/etc/kubernetes/pki", str(PKI)).replace("metastore migrate", "exec metastore migrate")
-    command = background("migrate", "sh", "-c", script, env=os.environ | {"OLD": old.endpoints, "NEW": new.endpoints})
+    command = background("migrate", "metastore", "migrate", "--from", old.endpoints, "--to", new.endpoints, "--after-cut-over", "./stop-etcd")
     wait_for_line("migrate", "saved")
-    new.restore("metastore", "migrate.db")
+    new.restore("migrate.db")
     new.start("metastore")
     wait_for_line("migrate", "both sides have")
     began = time.monotonic()
@@ -182,20 +171,6 @@ def rolling_drain():
     load.check("a rolling drain", began)
 
 
-def way_back_and_swap():
-    began = time.monotonic()
-    new.stop(signal.SIGKILL)
-    last = lambda n: [int(it) for it in re.search(r"term (\d+), index (\d+)", run("metastore", "check", f"new{n}")).groups()]
-    run("metastore", "snapshot", "export", f"new{max(new.urls, key=last)}", "back.db")
-    old.restore("etcdutl", "back.db")
-    old.start("etcd")
-    load.check("the way back", began)
-    began = time.monotonic()
-    old.stop(signal.SIGKILL)
-    old.start("metastore")
-    load.check("the swap", began)
-
-
 run("ip", "-batch", "-", input=f"link set lo up\nlink add br0 up type bridge\naddr add {HOST}/24 dev br0\nroute add default dev br0\n")
 os.environ |= {"KUBECONFIG": "kubeconfig", "HOME": os.getcwd(), "NO_PROXY": "*", "ETCDCTL_CACERT": "pki/etcd/ca.crt"}
 os.environ |= {"ETCDCTL_CERT": "pki/etcd/healthcheck-client.crt", "ETCDCTL_KEY": "pki/etcd/healthcheck-client.key"}
@@ -212,7 +187,6 @@ try:
     kill_leader()
     rolling_drain()
     assert all(it.poll() is None for it in controllers), "a controller has exited"
-    way_back_and_swap()
     assert pause <= PAUSE_MAX, "the live move took too long"
 except BaseException:
     print(run("sh", "-c", "tail -n 5 migrate.log old?.log new?.log api.log | cut -c1-400"))

@@ -1,22 +1,20 @@
-"""A real API server, and a stand-in for the controllers and the kubelet that runs what Helm has stored there."""
+"""A real API server, and a stand-in for the controllers and the kubelet that runs what Helm has stored there.
+
+It is enough for the short round of CI, which needs no control groups. `kubelet/` has the tests under real kubelets.
+"""
 
 import base64
 import json
 import os
 import re
-import subprocess
+from concurrent.futures import ThreadPoolExecutor, wait
 from pathlib import Path
 from urllib.request import ProxyHandler, build_opener
 
-from containers import HOST, Container, eventually, run, set_names, volume
+from containers import ACCOUNT, HOST, Container, background, eventually, run, set_names, volume
 
 DOMAIN = "metastore-members.default.svc.cluster.local"
 SERVICE = "metastore.default.svc"
-
-
-def background(name, *command):
-    with open(f"{name}.log", "w") as log:
-        subprocess.Popen(command, stdout=log, stderr=log)
 
 
 def start_api_server():
@@ -25,7 +23,7 @@ def start_api_server():
     run("openssl", "genrsa", "-out", "accounts.key")
     Path("tokens").write_text("secret,admin,1,system:masters\n")
     flags = f"""--etcd-servers=http://127.0.0.1:2379 --cert-dir=api --token-auth-file=tokens --advertise-address={HOST}
-        --service-cluster-ip-range=10.78.0.0/24 --service-account-issuer=test --service-account-key-file=accounts.key
+        --authorization-mode=RBAC --service-cluster-ip-range=10.78.0.0/24 --service-account-issuer=test --service-account-key-file=accounts.key
         --service-account-signing-key-file=accounts.key"""
     background("api", "kube-apiserver", *flags.split())
     os.environ |= {"KUBECONFIG": str(Path("kubeconfig").resolve()), "HOME": os.getcwd(), "NO_PROXY": "*"}
@@ -72,6 +70,14 @@ def project(source):
     return folder
 
 
+def account(name):
+    folder = volume("account")
+    (folder / "token").write_text(run("kubectl", "create", "token", name).strip())
+    (folder / "ca.crt").write_text(Path("api/apiserver.crt").read_text())
+    (folder / "namespace").write_text("default")
+    return folder
+
+
 class Pod(Container):
     def __init__(self, name, spec):
         [self.spec], variables = spec["containers"], {}
@@ -91,6 +97,9 @@ class Pod(Container):
                     variables[it["name"]] = expand(it["value"])
         volumes = {"data": volume(f"data-{name}")} | {it["name"]: project(it) for it in spec["volumes"]}
         mounts = {it["mountPath"]: volumes[it["name"]] for it in self.spec["volumeMounts"]}
+        if spec.get("automountServiceAccountToken", True):
+            mounts[ACCOUNT] = account(spec["serviceAccountName"])
+            variables |= {"KUBERNETES_SERVICE_HOST": HOST, "KUBERNETES_SERVICE_PORT": "6443"}
         super().__init__(name, spec["securityContext"]["runAsUser"], variables, mounts)
         self.command = [expand(it) for it in self.spec["command"] + self.spec["args"]]
 
@@ -111,16 +120,34 @@ class Release:
     def __init__(self, chart, values):
         self.chart, self.values, self.pods = chart, values, {}
 
-    def upgrade(self, values):
-        run("helm", "upgrade", "--install", "metastore", self.chart, f"--set={self.values},{values}")
+    def helm(self, *words):
+        """Runs Helm and its hook, and then deletes and creates pods."""
+        with ThreadPoolExecutor() as threads:
+            helm = threads.submit(run, "helm", *words)
+            if self.pods:
+                self.run_hook(threads)
+            helm.result()
+        self.reconcile()
 
-    def reconcile(self, drains=True):
-        """Deletes and creates pods. As with a kubelet, the other pods see a changed ConfigMap only after the deletions."""
+    def scale(self, replicas):
+        self.helm("upgrade", "--install", "metastore", self.chart, f"--set={self.values},replicas={replicas}")
+
+    def run_hook(self, threads):
+        pod = Pod("hook", eventually(lambda: get("job", "metastore-scale"))["spec"]["template"]["spec"])
+        hook = threads.submit(pod.exec, *pod.command)
+        while wait([hook], 1).not_done:
+            project({"name": "config", "configMap": {"name": "metastore"}})
+        hook.result()
+        time = "2026-01-01T00:00:00Z"
+        conditions = [{"type": it, "status": "True"} for it in ["SuccessCriteriaMet", "Complete"]]
+        status = {"status": {"conditions": conditions, "startTime": time, "completionTime": time, "succeeded": 1}}
+        run("kubectl", "patch", "job", "metastore-scale", "--subresource=status", "--type=merge", "-p", json.dumps(status))
+
+    def reconcile(self):
         spec = get("statefulset", "metastore")["spec"]
-        first, template = spec.get("ordinals", {}).get("start", 0), spec["template"]["spec"]
-        wanted = set(range(first, first + spec["replicas"]))
-        for number in sorted(set(self.pods) - wanted, reverse=True):
-            self.delete(number, drains)
+        template, wanted = spec["template"]["spec"], set(range(spec["replicas"]))
+        for number in set(self.pods) - wanted:
+            self.delete(number)
         for source in template["volumes"]:
             project(source)
         for number in wanted - set(self.pods):
@@ -128,21 +155,14 @@ class Release:
             pod.start(pod.command)
         self.update_names()
 
-    def delete(self, number, drains=True):
+    def delete(self, number):
         pod = self.pods.pop(number)
-        if drains:
-            pod.exec(*pod.spec["lifecycle"]["preStop"]["exec"]["command"])
+        pod.exec(*pod.spec["lifecycle"]["preStop"]["exec"]["command"])
         pod.stop()
         self.update_names()
 
     def update_names(self):
         set_names((name, pod.address) for pod in self.pods.values() for name in [f"{pod.name}.{DOMAIN}", SERVICE])
-
-    def run_job(self):
-        [job] = get("jobs")["items"]
-        pod = Pod("job", job["spec"]["template"]["spec"])
-        pod.exec(*pod.command)
-        return pod
 
     def wait_for_members(self, count):
         """Returns the ids of the members, once that many pods are ready and no other member is left."""

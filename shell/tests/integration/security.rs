@@ -5,6 +5,7 @@ mod denied;
 mod matrix;
 mod openssl;
 mod permissions;
+mod root_user;
 pub(crate) mod tls;
 mod tokens;
 

@@ -92,6 +92,7 @@ const VERBS: &[Verb] = &[
     verb("h2spec", "", "build the HTTP/2 conformance suite in target/", verbs::h2spec),
     verb("prometheus", "", "install Prometheus in target/ for the metrics tests", verbs::prometheus),
     verb("package", "[--dev] [kind…]", "package a static binary in target/dist; the kinds are archive, deb, image and wheel", verbs::package),
+    verb("kubelet", "[--dev] [chart|kubeadm|shell…]", "run the guides for Helm and kubeadm under real kubelets, or open a shell in such a cluster", verbs::kubelet),
     verb("tools", "", "install the pinned versions of cargo-deny and cargo-fuzz in target/", verbs::tools),
 ];
 

@@ -85,6 +85,7 @@ pub(crate) fn nightly(arguments: &[String]) -> Outcome {
         )
         .run()?;
     Child::new("bash", "shell/tests/deployment/run control_plane").run()?;
+    kubelet(&[])?;
     crate::fuzz::fuzz(&words("all 120"))
 }
 
@@ -276,6 +277,27 @@ pub(crate) fn package(arguments: &[String]) -> Outcome {
         .argument("target/dist")
         .arguments(kinds)
         .run()
+}
+
+/// Builds the image, and runs each named part in a Kubernetes cluster of its own.
+pub(crate) fn kubelet(arguments: &[String]) -> Outcome {
+    let (flags, parts) = arguments.split_at(usize::from(
+        arguments.first().is_some_and(|it| it == "--dev"),
+    ));
+    if parts
+        .iter()
+        .any(|it| !["chart", "kubeadm", "shell"].contains(&it.as_str()))
+    {
+        return Err(misuse("the parts are chart, kubeadm and shell"));
+    }
+    package(&[flags, &words("image")].concat())?;
+    let guides = words("chart kubeadm");
+    for part in if parts.is_empty() { &guides } else { parts } {
+        Child::new("bash", "shell/tests/deployment/run kubelet")
+            .argument(part)
+            .run()?;
+    }
+    Ok(())
 }
 
 fn lint_workspace() -> Outcome {

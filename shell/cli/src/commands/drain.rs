@@ -1,9 +1,11 @@
 //! `metastore drain`: moves leadership and clients away from a member, and rebalances the clients afterwards.
 
+use std::hash::{BuildHasher, RandomState};
 use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
-use metastore_client::{CallError, Client, RETRY_PAUSE};
+use metastore_client::{CallError, Client, ErrorKind, RETRY_PAUSE};
+use metastore_proto::etcdserverpb::MemberListRequest;
 use metastore_proto::metastorepb::drain_request::Action;
 use metastore_proto::metastorepb::{
     DrainRequest, DrainResponse, RebalanceRequest, RebalanceResponse,
@@ -15,6 +17,9 @@ use super::{positive_duration, text};
 
 /// The pause between two rounds of rebalancing, during which the disconnected clients reconnect.
 const ROUND_PAUSE: Duration = Duration::from_secs(1);
+
+/// Longer than an election takes.
+const LEADERLESS_MAX: Duration = Duration::from_secs(5);
 
 /// Rebalancing stops after this many consecutive rounds in which the member gained no clients.
 const IDLE_ROUNDS_MAX: u32 = 8;
@@ -30,6 +35,9 @@ pub(super) struct Drain {
     /// Drain even if the other members have no quorum without this one
     #[arg(long, conflicts_with = "undo")]
     force: bool,
+    /// Wait until the other members have a quorum without this one. This is for hooks, after which the member stops anyway
+    #[arg(long, conflicts_with_all = ["undo", "force"])]
+    wait: bool,
     /// Close each client connection at a random time within this period
     #[arg(long, default_value = "2s", value_parser = positive_duration)]
     jitter: Duration,
@@ -48,9 +56,47 @@ impl Drain {
         );
         let client = self.cluster.credentials.client(&self.cluster.endpoints)?;
         let deadline = Instant::now() + self.timeout;
-        match self.undo {
-            true => self.undo(&client, deadline).await,
-            false => self.drain(&client, deadline).await,
+        if self.undo {
+            self.undo(&client, deadline).await
+        } else if self.wait {
+            // Without a quorum, a login can only time out.
+            tokio::select! {
+                result = self.drain_when_possible(&client, deadline) => result,
+                () = lost_leader(&client) => bail!("{} has no leader, so there is no quorum to wait for", client.endpoint()),
+            }
+        } else {
+            self.drain(&client, deadline).await
+        }
+    }
+
+    async fn drain_when_possible(&self, client: &Client, deadline: Instant) -> Result<()> {
+        let mut last_reason = String::new();
+        loop {
+            let Err(error) = self.drain(client, deadline).await else {
+                return Ok(());
+            };
+            let refusal = match error.downcast_ref::<CallError>() {
+                Some(it) if it.is_refused() => {
+                    say!("{} serves no clients.", client.endpoint());
+                    return Ok(());
+                }
+                Some(it) if it.kind() == ErrorKind::EndsQuorum => it.message(),
+                _ => return Err(error),
+            };
+            // Of one or two voters, the others are never a quorum.
+            let members = client.call(&MemberListRequest::default()).await?.members;
+            let voters = members.iter().filter(|it| !it.is_learner).count();
+            if voters < 3 || Instant::now() >= deadline {
+                return Err(error);
+            }
+            if last_reason != refusal {
+                last_reason = refusal.to_owned();
+                eprintln!("Waiting, because {refusal}");
+            }
+            // Two members that have begun to drain at once would wait for each other. Random pauses let one go first.
+            self.ask(client, Action::End, deadline).await?;
+            let random = RandomState::new().hash_one(()) % 10;
+            sleep(RETRY_PAUSE * (1 + random as u32)).await;
         }
     }
 
@@ -74,7 +120,13 @@ impl Drain {
                 state.dependents.join("; ")
             );
             sleep(RETRY_PAUSE).await;
-            state = self.ask(client, Action::Get, deadline).await?;
+            // Beginning again fails if the others have lost their quorum.
+            let action = if self.wait {
+                Action::Begin
+            } else {
+                Action::Get
+            };
+            state = self.ask(client, action, deadline).await?;
         }
     }
 
@@ -132,6 +184,18 @@ impl Drain {
                 Err(_) => bail!("{} does not respond", client.endpoint()),
             }
         }
+    }
+}
+
+/// Resolves when the member has said for [`LEADERLESS_MAX`] that it has no leader. Its metrics need no login.
+async fn lost_leader(client: &Client) {
+    let mut since = Instant::now();
+    while since.elapsed() < LEADERLESS_MAX {
+        let metrics = client.metrics().await.unwrap_or_default();
+        if !metrics.lines().any(|it| it == "etcd_server_has_leader 0") {
+            since = Instant::now();
+        }
+        sleep(ROUND_PAUSE).await;
     }
 }
 

@@ -27,7 +27,7 @@ fn every_flag_that_users_know_is_in_the_table() {
         peer-client-cert-file peer-client-key-file peer-crl-file peer-auto-tls peer-cert-allowed-cn
         peer-cert-allowed-hostname peer-skip-client-san-verification self-signed-cert-validity cipher-suites
         tls-min-version tls-max-version cors host-whitelist
-        auth-token bcrypt-cost auth-token-ttl
+        auth-token bcrypt-cost auth-token-ttl root-password-env hints
         logger log-outputs log-level log-format enable-log-rotation log-rotation-config-json metrics enable-pprof
         warning-apply-duration warning-unary-request-duration enable-distributed-tracing distributed-tracing-address
         distributed-tracing-service-name distributed-tracing-instance-id distributed-tracing-sampling-rate

@@ -60,6 +60,7 @@ fn the_defaults_are_those_users_know() {
     assert_eq!(
         config.log,
         LogConfig {
+            hints: Default::default(),
             rotation: None,
             level: LogLevel::Info,
             format: LogFormat::Json,

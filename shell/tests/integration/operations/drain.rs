@@ -7,8 +7,9 @@ use metastore_test_support::http_client::get;
 use metastore_test_support::json_client::{JsonClient, bytes, key, start, watch};
 use serde_json::json;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::time::sleep;
 
-use super::{error, expect_line, output};
+use super::{error, expect_line, output, run};
 
 const STOPPED: &str = "Unavailable: etcdserver: server stopped";
 
@@ -93,7 +94,7 @@ async fn a_wait_for_a_lock_keeps_its_place_and_holds_up_the_drain() {
     client.ok("Lock", lock(1)).await;
     let mut waiting = client.open("Lock", lock(2));
     while client.ok("Range", key("lock/2")).await["count"].is_null() {
-        tokio::time::sleep(Duration::from_millis(10)).await;
+        sleep(Duration::from_millis(10)).await;
     }
     expect_line(
         &error(&server, "drain").await,
@@ -114,4 +115,35 @@ async fn a_wait_for_a_lock_keeps_its_place_and_holds_up_the_drain() {
         .await;
     assert_eq!(waiting.next().await.unwrap()["key"], bytes("lock/2"));
     output(&server, "drain --force").await;
+}
+
+#[tokio::test]
+async fn a_hook_waits_for_the_others_but_only_while_that_can_help() {
+    const HOOK: &str = "drain --wait --jitter=1ms --timeout=18s";
+    let mut cluster = Cluster::of(3, &[]);
+    cluster.start();
+    cluster.members[2].kill();
+    let [first, second, third] = &mut cluster.members[..] else {
+        unreachable!("there are three")
+    };
+    let (waited, ()) = tokio::join!(output(first, HOOK), async {
+        sleep(Duration::from_secs(3)).await;
+        third.start();
+    });
+    expect_line(&waited, &["Waiting", third.name(), "does not answer"]);
+    expect_line(&waited, &["Nothing depends on"]);
+
+    // Of two at once, one goes first, and the other serves until that one is back.
+    output(first, "drain --undo").await;
+    let short = "drain --wait --jitter=1ms --timeout=6s";
+    let both = tokio::join!(run(first, short), run(second, short));
+    assert_ne!(both.0.status.success(), both.1.status.success(), "{both:?}");
+
+    first.kill();
+    second.kill();
+    expect_line(&output(first, HOOK).await, &["serves no clients"]);
+    let hopeless = error(third, &format!("{HOOK} --user=root:secret")).await;
+    expect_line(&hopeless, &["no quorum to wait for"]);
+    let (single, _client) = start(&[]);
+    assert!(!error(&single, HOOK).await.contains("Waiting"));
 }

@@ -99,29 +99,39 @@ fn peak_bytes(server: &ServerProcess) -> usize {
 /// Deletes and compacts all keys, and waits until their files are gone.
 async fn disk_use_returns_to_normal(server: &ServerProcess) {
     let client = JsonClient::new(&server.client_url());
-    client
-        .ok(
-            "DeleteRange",
-            json!({"key": bytes("\0"), "range_end": bytes("\0")}),
-        )
-        .await;
+    // Counting the keys of a large delete waits for the expensive reads that are still queued, while a put does not. The member
+    // refuses such a delete without effect if its turn comes too late, so it is repeated while that queue gets shorter.
+    let finished_calls = || {
+        let log = server.stderr();
+        let calls = log.lines().filter(|it| it.contains("request stats"));
+        calls.filter(|it| !it.contains("KV/DeleteRange")).count()
+    };
+    let (mut calls, mut since) = (finished_calls(), Instant::now());
+    let mut has_progress = || {
+        if std::mem::replace(&mut calls, finished_calls()) != calls {
+            since = Instant::now();
+        }
+        since.elapsed().as_secs() < 90
+    };
+    let everything = json!({"key": bytes("\0"), "range_end": bytes("\0")});
+    while let Err(error) = client.call("DeleteRange", everything.clone()).await {
+        assert!(
+            error.starts_with("DeadlineExceeded") && has_progress(),
+            "{error}"
+        );
+    }
     let put = client.ok("Put", json!({"key": bytes("last")})).await;
     let compact = json!({"revision": put["header"]["revision"], "physical": true});
     client.ok("Compact", compact).await;
     // Slow readers get up to nine request timeouts. Those of a read begin when it has been computed, which takes a minute on a
     // busy machine. So the time counts from the last call that the member has logged, of which there are only so many.
-    let finished_calls = || server.stderr().matches("request stats").count();
-    let (mut calls, mut since) = (finished_calls(), Instant::now());
     loop {
         let files = fs::read_dir(server.data_dir().join("member/snap")).unwrap();
         let bytes: u64 = files.flat_map(|it| it?.metadata()).map(|it| it.len()).sum();
         if bytes < 20 << 20 {
             return assert!(peak_bytes(server) < MEMORY_BYTES, "{}", peak_bytes(server));
         }
-        if std::mem::replace(&mut calls, finished_calls()) != calls {
-            since = Instant::now();
-        }
-        assert!(since.elapsed().as_secs() < 90, "{bytes} bytes are left");
+        assert!(has_progress(), "{bytes} bytes are left");
         sleep(Duration::from_millis(200)).await;
     }
 }

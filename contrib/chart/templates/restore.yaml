@@ -10,6 +10,7 @@ spec:
     metadata: {annotations: {{ toJson .Values.podAnnotations }}}
     spec:
       {{- include "metastore.pod" . | nindent 6 }}
+      {{- include "metastore.account" . | nindent 6 }}
       restartPolicy: Never
       containers:
         - {{ include "metastore.container" . | indent 10 | trim }}
@@ -29,26 +30,4 @@ spec:
           resources: {{ toJson .Values.resources }}
           volumeMounts: [{name: data, mountPath: /data}]
       volumes: [{name: data, persistentVolumeClaim: {claimName: data-{{ $name }}-0}}]
-{{- else if .Values.auth.rootPasswordSecret }}
-apiVersion: batch/v1
-kind: Job
-{{ include "metastore.metadata" (list . (print "-auth-" $hash)) }}
-spec:
-  backoffLimit: 1000
-  template:
-    metadata: {annotations: {{ toJson .Values.podAnnotations }}}
-    spec:
-      {{- include "metastore.pod" . | nindent 6 }}
-      restartPolicy: OnFailure
-      containers:
-        - {{ include "metastore.container" . | indent 10 | trim }}
-          args: [enable-auth]
-          env:
-            - {name: ETCDCTL_ENDPOINTS, value: {{ include "metastore.endpoint" . | quote }}}
-            {{- include "metastore.credentials" . | indent 12 }}
-          resources: {requests: {cpu: 10m, memory: 32Mi}, limits: {memory: 128Mi}}
-      {{- with include "metastore.tlsSecret" . }}
-          volumeMounts: [{name: tls, mountPath: /tls, readOnly: true}]
-      volumes: [{name: tls, secret: {secretName: {{ quote . }}}}]
-      {{- end }}
 {{- end }}

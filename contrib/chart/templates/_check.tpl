@@ -1,0 +1,36 @@
+{{/* Refuses values that contradict each other, or with which a restarted member could not reach the others. */}}
+{{- define "metastore.check" -}}
+{{- $name := include "metastore.name" . }}
+{{- $namespace := .Release.Namespace }}
+{{- $secret := include "metastore.tlsSecret" . }}
+{{- if and .Values.tls.clientCertAuth (not $secret) }}{{ fail "tls.clientCertAuth needs tls.secretName or tls.issuerRef" }}{{ end }}
+{{- with include "metastore.forced" . }}
+  {{- if or $.Values.recovery.restore (ge (int .) (int $.Values.replicas)) }}
+    {{- fail "recovery.forceNewClusterFrom must be the number of a member's pod, and excludes recovery.restore" }}
+  {{- end }}
+{{- end }}
+{{- with lookup "apps/v1" "StatefulSet" $namespace $name }}
+  {{- $before := "" }}
+  {{- range .spec.template.spec.volumes }}{{ if eq .name "tls" }}{{ $before = .secret.secretName }}{{ end }}{{ end }}
+  {{- if ne (empty $before) (empty $secret) }}
+    {{- fail "tls cannot be turned on or off after the install, because the members know each other by their URLs. Install another release, and restore a backup into it" }}
+  {{- end }}
+  {{- if not (contains (printf "%s:2380" (include "metastore.domain" $)) (toJson .spec.template.spec)) }}
+    {{- fail "clusterDomain cannot be changed after the install, because the members know each other by their URLs" }}
+  {{- end }}
+  {{- /* Without the former secret no pod has started, so a wrong name or issuer can be corrected. */}}
+  {{- with and $before (lookup "v1" "Secret" $namespace $before) }}
+    {{- $old := dig "data" "ca.crt" "" . | b64dec | trim }}
+    {{- $new := lookup "v1" "Secret" $namespace $secret | dig "data" "ca.crt" "" | b64dec | trim }}
+    {{- if and (ne $before $secret) (not (and $new (or (contains $old $new) (contains $new $old)))) }}
+      {{- fail (printf "the secret %s does not exist or has another CA than %s, so restarted members would not trust the others" $secret $before) }}
+    {{- end }}
+    {{- with and $.Values.tls.issuerRef (lookup "cert-manager.io/v1" "Certificate" $namespace $name) }}
+      {{- $issuer := $.Values.tls.issuerRef }}
+      {{- if or (ne .spec.issuerRef.name $issuer.name) (ne (.spec.issuerRef.kind | default "Issuer") ($issuer.kind | default "Issuer")) }}
+        {{- fail "tls.issuerRef cannot be changed after the install, because the members would get the new CA at different times and not trust each other" }}
+      {{- end }}
+    {{- end }}
+  {{- end }}
+{{- end }}
+{{- end }}
