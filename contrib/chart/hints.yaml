@@ -6,7 +6,7 @@
 --root-password-env: With the Helm chart, that is the key "password" of the secret in auth.rootPasswordSecret.
 --auto-compaction-retention: &flag With the Helm chart, put the flag into extraArgs.
 --quota-backend-bytes: *flag
-directory aside: &volume With the Helm chart, delete the pod's volume claim and then the pod. That deletes its data.
+directory aside: &volume With the Helm chart, delete the pod's volume claim and then the pod. That deletes its data, so if it may have writes that the others lack, first set the volume's reclaim policy to Retain.
 directories aside: *volume
 its data directory, and add: *volume
 empty its data directory: *volume

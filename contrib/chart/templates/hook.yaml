@@ -2,12 +2,11 @@
 {{- $tls := include "metastore.tlsSecret" . }}
 {{- /* The step of `metastore chart-hook` for each event. A rollback runs the hooks of the revision that it returns to. */}}
 {{- $steps := dict "pre-upgrade,pre-rollback" "scale" }}
-{{- if include "metastore.forced" . }}
-{{- $steps = dict "pre-upgrade" "force" "pre-rollback" "repeat-recovery" }}
-{{- else if .Values.recovery.restore }}
-{{- $steps = dict "pre-rollback" "repeat-recovery" }}
+{{- if or (include "metastore.forced" .) .Values.recovery.restore }}
+{{- $steps = dict "pre-upgrade" "recover" "pre-rollback" "repeat-recovery" }}
 {{- end }}
-{{- $access := dict "helm.sh/hook" (keys $steps | sortAlpha | join ",") "helm.sh/hook-weight" "-1" "helm.sh/hook-delete-policy" "before-hook-creation,hook-succeeded" }}
+{{- $members := .Values.recovery.restore | ternary "" (include "metastore.members" .) }}
+{{- $access := dict "helm.sh/hook" "pre-upgrade,pre-rollback" "helm.sh/hook-weight" "-1" "helm.sh/hook-delete-policy" "before-hook-creation,hook-succeeded" }}
 # Only the hook has these permissions, and only while it runs. The members have no token at all.
 apiVersion: v1
 kind: ServiceAccount
@@ -54,7 +53,7 @@ spec:
             - chart-hook
             - {{ $step }}
             - --name={{ $name }}
-            - {{ print "--members=" (include "metastore.members" $) | quote }}
+            - {{ print "--members=" $members | quote }}
             - "--client-url={{ include "metastore.scheme" $ }}://{}.{{ include "metastore.domain" $ }}:2379"
           env:
             {{- include "metastore.credentials" $ | indent 12 }}

@@ -6,6 +6,8 @@ apiVersion: batch/v1
 kind: Job
 {{ include "metastore.metadata" (list . (print "-restore-" $hash)) }}
 spec:
+  # The first attempt may find the volume still locked by its pod. Other errors would only repeat.
+  backoffLimit: 2
   template:
     metadata: {annotations: {{ toJson .Values.podAnnotations }}}
     spec:

@@ -39,6 +39,14 @@ pub(super) fn join_if_needed(
         return Ok(stored);
     }
     if std::mem::take(&mut config.force_new_cluster) {
+        // It would bootstrap an empty store in place of the one that the operator means to recover.
+        if stored.is_none() && !config.is_managed_with_others() {
+            return Err(StartError::Bootstrap(
+                "--force-new-cluster: this member has no data to go on with; force a member that has data, or remove the flag to \
+                 begin with an empty store"
+                    .into(),
+            ));
+        }
         tracing::warn!("ignoring --force-new-cluster, because this member has no usable data");
     }
     if stored.is_none() {

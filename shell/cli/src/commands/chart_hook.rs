@@ -35,6 +35,9 @@ const DRAIN_JITTER_MILLIS: u32 = 2000;
 /// How long a cluster gets to show that it still has a quorum. That is several elections.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// How long the readiness probes of the chart take to notice that there is no quorum.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(20);
+
 /// Prepare the members for an upgrade or a rollback of the Helm chart, which runs this command in a job
 #[derive(clap::Args)]
 pub(super) struct ChartHook {
@@ -44,7 +47,7 @@ pub(super) struct ChartHook {
     /// The name of the StatefulSet and of its ConfigMap
     #[arg(long)]
     name: String,
-    /// The text that the ConfigMap will have, with name=url on each line
+    /// The members whose pods will run, with name=url on each line as in the ConfigMap
     #[arg(long)]
     members: String,
     /// The client URL of a member, with {} for the name of its pod
@@ -61,14 +64,24 @@ pub(super) struct ChartHook {
 enum Step {
     /// Run one pod for each of the members
     Scale,
-    /// Run a single pod with --force-new-cluster
-    Force,
+    /// Stop the other pods, to force a member or to restore a backup
+    Recover,
     /// Roll back to a revision that has a recovery value
     RepeatRecovery,
 }
 
 impl ChartHook {
     pub(super) async fn run(self) -> Result<()> {
+        // Helm 4.2 marks an upgrade as failed when its hook fails, but not a rollback.
+        self.prepare().await.map_err(|error| {
+            anyhow!(
+                "{error:#}.\nIf this was a rollback, Helm refuses upgrades until you roll back to the revision that `helm history` \
+                 calls deployed"
+            )
+        })
+    }
+
+    async fn prepare(&self) -> Result<()> {
         ensure!(
             self.step != Step::RepeatRecovery,
             "that revision has a recovery value, and repeating a recovery can lose writes. Nothing was changed. Choose another \
@@ -80,12 +93,12 @@ impl ChartHook {
             return Ok(());
         };
         // The ConfigMap alone is not enough, because an earlier hook may have been killed after it had changed that.
-        let mut pods = release.pods().await?;
-        pods.extend(names(&before));
+        let mut pods = names(&before);
+        pods.extend(release.pods().await?.into_keys());
         let leaving = &pods - &names(&self.members);
         match self.step {
-            Step::Force if leaving.is_empty() => Ok(()),
-            Step::Force => until_signal(self.refuse_with_quorum(&pods)).await,
+            Step::Recover if leaving.is_empty() => Ok(()),
+            Step::Recover => until_signal(self.refuse_with_quorum(&release, &pods)).await,
             _ if leaving.is_empty() && before == self.members => Ok(()),
             // This must work without a quorum, because more pods may be the way back to one.
             _ if leaving.is_empty() => release.set_members(&before, &self.members).await,
@@ -93,15 +106,18 @@ impl ChartHook {
         }
     }
 
-    async fn refuse_with_quorum(&self, pods: &BTreeSet<String>) -> Result<()> {
+    /// A failed read alone would be no evidence, because the password may be wrong. A probe needs none, but its result may be old.
+    async fn refuse_with_quorum(&self, release: &Release, pods: &BTreeSet<String>) -> Result<()> {
+        const REFUSAL: &str = "the cluster has a quorum, and a recovery gives up writes. Nothing was changed. To replace a volume, \
+                               delete its claim and its pod. To recover anyway, add --no-hooks";
         let clients = self.clients(pods)?;
         let found = retry(QUORUM_TIMEOUT, async || overview(&clients).await).await;
-        ensure!(
-            found.is_err(),
-            "the cluster has a quorum, and recovery.forceNewClusterFrom would give up the writes that this pod lacks. Nothing was \
-             changed. To replace a volume, delete its claim and its pod. To force the cluster anyway, add --no-hooks"
-        );
-        Ok(())
+        ensure!(found.is_err(), REFUSAL);
+        let none_is_ready = async || match release.pods().await?.into_iter().find(|it| it.1) {
+            Some((name, _)) => bail!("{name} is ready"),
+            None => Ok(()),
+        };
+        retry(PROBE_TIMEOUT, none_is_ready).await.context(REFUSAL)
     }
 
     async fn shrink(

@@ -347,6 +347,7 @@ fn every_flag_can_be_set_by_its_variable() {
         let example = match flag.kind {
             _ if !flag.default.is_empty() => flag.default,
             _ if flag.name == "initial-cluster-file" => list.path().to_str().unwrap(),
+            _ if flag.name == "hints" => r#"{"phrase": "advice"}"#,
             Kind::ListenUrls => "http://127.0.0.1:7",
             Kind::Cluster => "default=http://127.0.0.1:7",
             Kind::Choice(words) => words[0],

@@ -25,13 +25,4 @@ try:
 except Exception:
     subprocess.run(["timeout", "60", "bash", "-c", f"({DIAGNOSIS}) 2>&1 | cut -c1-500"])
     traceback.print_exc()
-    print("HOLD", os.getcwd())  # TEMP
-    import time  # TEMP
-    while not os.path.exists("/tmp/release"):  # TEMP
-        time.sleep(1)  # TEMP
-        if os.path.exists("/tmp/next.py"):  # TEMP
-            code = open("/tmp/next.py").read(); os.remove("/tmp/next.py")  # TEMP
-            try: exec(code)  # TEMP
-            except Exception: traceback.print_exc()  # TEMP
-            print("HOLD again")  # TEMP
     sys.exit(1)

@@ -16,7 +16,7 @@ from .release import Writer, evict, in_any_pod, members, node_of, replicas, revi
 
 SECURE = "Install with TLS, authentication and backups"
 RECOVER = "Recover from the loss of a majority"
-RANDOM_STEPS = int(os.environ.get("METASTORE_TEST_OPS", 40))
+RANDOM_ROUNDS = int(os.environ.get("METASTORE_TEST_ROUNDS", 10))
 [ENDPOINT] = re.findall(r"Clients connect to `(.*?)`", (ROOT / "docs/operating/containers.md").read_text())
 
 
@@ -51,18 +51,24 @@ def scale(guide, writer):
     writer.expect("3 replicas were scaled and rolled back to 1, and back to 3")
 
 
+def expect_refused_recovery(values):
+    error_of(lambda: upgrade(values))
+    assert "the cluster has a quorum" in run("kubectl", "logs", "job/metastore-recover")
+
+
 def make_mistakes(guide, writer):
     before = settle()
     for values, reason in [("tls.secretName=tls", "cannot be turned on"), ("clusterDomain=other", "cannot be changed")]:
         assert reason in error_of(lambda: upgrade(values))
-    error_of(lambda: upgrade("recovery.forceNewClusterFrom=1"))
-    assert "the cluster has a quorum" in run("kubectl", "logs", "job/metastore-force")
-    writer.expect("changes of TLS and a force were refused")
+    for values in ["recovery.forceNewClusterFrom=1", "recovery.restore=true,backup.url=s3://bucket/none"]:
+        expect_refused_recovery(values)
+    writer.expect("changes of TLS and recoveries were refused")
 
     for count in [1, 3]:
         run("kubectl", "scale", "statefulset/metastore", f"--replicas={count}")
         run("kubectl", "wait", "statefulset/metastore", f"--for=jsonpath={{.status.replicas}}={count}", "--timeout=100s")
     assert settle() == before
+    upgrade("replicas=4", "--force-conflicts")
     guide.run("Scale", REPLICAS=3)
     writer.expect("kubectl scale has removed nobody", needs_quorum=False)
 
@@ -72,31 +78,31 @@ def make_mistakes(guide, writer):
 
 
 def take_random_steps(guide, writer):
-    """No step waits for the one before, except that a volume is lost only as the guide allows it."""
+    """Within a round no step waits for the one before. A round begins with a healthy cluster, so it may lose a volume then."""
     seed = int(os.environ.get("METASTORE_TEST_SEED", random.randrange(1 << 32)))
     print(f"METASTORE_TEST_SEED={seed}")
-    draw, revisions, fewest = random.Random(seed), [revision()], replicas()
-    for _ in range(RANDOM_STEPS):
-        step = draw.choice(["scale", "scale", "rollback", "evict", "evict", "lose", "restart", "settle"])
-        count, pod = draw.choice([1, 2, 3, 3, 3, 4, 5, 5]), draw.randrange(replicas())
-        if step == "scale":
-            upgrade(f"replicas={count}")
-            revisions.append(revision())
-        elif step == "rollback":
-            run("helm", "rollback", "metastore", draw.choice(revisions[-8:]), timeout=400)
-            revisions.append(revision())
-        elif step == "evict":
-            step += f" {pod}" if evict(pod) else " (refused)"
-        elif step == "restart":
-            run("kubectl", "rollout", "restart", "statefulset/metastore")
-        elif len(settle()) >= 3 and step == "lose":
+    draw, revisions = random.Random(seed), [revision()]
+    for _ in range(RANDOM_ROUNDS):
+        steps, fewest = [], replicas()
+        if fewest >= 3 and draw.random() < 0.5:
+            pod = draw.randrange(fewest)
             guide.run("Replace a volume", N=pod)
-        fewest = min(fewest, replicas())
-        writer.expect(f"{step}, with {replicas()} replicas", needs_quorum=fewest >= 3)
-        if step == "settle":
-            fewest = replicas()
-    settle()
-    writer.expect(f"{RANDOM_STEPS} random steps", needs_quorum=fewest >= 3)
+            steps.append(f"lose {pod}")
+        for step in draw.choices(["scale", "rollback", "evict", "restart"], [3, 2, 4, 1], k=4):
+            if step == "scale":
+                upgrade(f"replicas={draw.choice([1, 2, 3, 3, 3, 3, 4, 4, 5, 5, 5])}")
+            elif step == "rollback":
+                run("helm", "rollback", "metastore", draw.choice(revisions[-8:]), timeout=400)
+            elif step == "restart":
+                run("kubectl", "rollout", "restart", "statefulset/metastore")
+            else:
+                pod = draw.randrange(replicas())
+                steps.append(f"evict {pod}" if evict(pod) else f"(evict {pod})")
+                continue
+            revisions, fewest = sorted({*revisions, revision()}), min(fewest, replicas())
+            steps.append(f"{step} {replicas()}")
+        settle()
+        writer.expect(", ".join(steps), needs_quorum=fewest >= 3)
 
 
 def reuse_claims(guide):
@@ -143,6 +149,9 @@ def install_securely(guide):
     assert not stranger.versions and '"revision":1,' in in_any_pod("etcdctl", "get", "k", "-wjson")
     passed("the cluster has served nobody without a password")
 
+    # A hook that cannot log in must not take that for a lost quorum.
+    run("kubectl", "create", "secret", "generic", "wrong", "--from-literal=password=wrong")
+    expect_refused_recovery("recovery.forceNewClusterFrom=1,auth.rootPasswordSecret=wrong")
     guide.run("Change the root password", PASSWORD="second")
     writer = root_writer("second")
     writer.expect("the password was changed")
@@ -183,16 +192,21 @@ def recover(guide, earlier):
 
     lose_volumes([0, 2])
     wait_for_log(0, "recovery.forceNewClusterFrom")
+    upgrade("recovery.forceNewClusterFrom=0")
+    run("kubectl", "delete", "pod", "metastore-0")
+    wait_for_log(0, "force a member that has data")
     guide.run(RECOVER, N=1)
     assert replicas() == 3 and "--force-new-cluster" not in get("pod", "metastore-1")["spec"]["containers"][0]["args"]
-    before = settle()
+    before, deployed = settle(), revision()
     error_of(lambda: run("helm", "rollback", "metastore"))
     assert "has a recovery value" in run("kubectl", "logs", "job/metastore-repeat-recovery") and settle() == before
+    assert "another operation" in error_of(lambda: upgrade("replicas=3")), "Helm no longer needs the guide's advice"
+    guide.run("Scale", 1, REVISION=deployed)
     earlier = check("the survivor was forced, and a rollback to that was refused")
 
     lose_volumes(range(3))
     wait_for_log(0, "recovery.restore")
-    error_of(lambda: guide.run(RECOVER, 1))
+    assert "metastore-restore" in error_of(lambda: guide.run(RECOVER, 1))
     series = re.findall(r"--series (\w{16})", run("kubectl", "logs", "-l", "job-name", "--tail=-1"))
     guide.run(RECOVER, 2, SERIES=series[-1])
     guide.run(RECOVER, 3)

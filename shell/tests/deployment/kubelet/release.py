@@ -86,9 +86,9 @@ def revision():
     return json.loads(run("helm", "status", "metastore", "-ojson"))["version"]
 
 
-def upgrade(values):
+def upgrade(values, *flags):
     """Unlike the guide's command, this does not wait for the pods."""
-    run("helm", "upgrade", "metastore", "containers/contrib/chart", "--reuse-values", f"--set={values}", timeout=400)
+    run("helm", "upgrade", "metastore", "containers/contrib/chart", "--reuse-values", f"--set={values}", *flags, timeout=400)
 
 
 def evict(number):

@@ -296,3 +296,12 @@ async fn a_truncated_index_file_counts_as_damage() {
     member.start();
     assert!(member.data_dir().join("replaced-1/identity").exists());
 }
+
+#[test]
+fn forcing_an_empty_member_alone_does_not_bootstrap_an_empty_store() {
+    let mut cluster = managed(1, &["--force-new-cluster"]);
+    let member = &mut cluster.members[0];
+    let log = member.run_to_error().stderr;
+    assert!(log.contains("force a member that has data"), "{log}");
+    assert!(!member.has_identity());
+}

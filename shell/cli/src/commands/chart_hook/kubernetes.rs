@@ -1,6 +1,6 @@
 //! The requests that the hook makes to the Kubernetes API server, as the service account of its pod.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -96,11 +96,17 @@ impl Release {
         self.refresh_volumes().await
     }
 
-    /// The names of the pods that exist.
-    pub(super) async fn pods(&self) -> Result<BTreeSet<String>> {
-        let mut found = BTreeSet::new();
+    /// The pods that exist, by name, and whether each is ready.
+    pub(super) async fn pods(&self) -> Result<BTreeMap<String, bool>> {
+        let mut found = BTreeMap::new();
         for name in self.pod_names() {
-            found.extend(self.get(&format!("pods/{name}")).await?.map(|_| name));
+            if let Some(pod) = self.get(&format!("pods/{name}")).await? {
+                let mut conditions = pod["status"]["conditions"].as_array().into_iter().flatten();
+                found.insert(
+                    name,
+                    conditions.any(|it| it["type"] == "Ready" && it["status"] == "True"),
+                );
+            }
         }
         Ok(found)
     }
