@@ -8,12 +8,16 @@
   {{- if or $.Values.recovery.restore (ge (int .) (int $.Values.replicas)) }}
     {{- fail "recovery.forceNewClusterFrom must be the number of a member's pod, and excludes recovery.restore" }}
   {{- end }}
+  {{- /* An install runs no hook, so nothing would notice that the other volumes have a quorum. */}}
+  {{- if and $.Release.IsInstall (lookup "v1" "PersistentVolumeClaim" $namespace (printf "data-%s-%s" $name .)) }}
+    {{- fail "recovery.forceNewClusterFrom is not for an install. Install without it, and set it with an upgrade if the pods find no quorum" }}
+  {{- end }}
 {{- end }}
 {{- with lookup "apps/v1" "StatefulSet" $namespace $name }}
   {{- $before := "" }}
   {{- range .spec.template.spec.volumes }}{{ if eq .name "tls" }}{{ $before = .secret.secretName }}{{ end }}{{ end }}
   {{- if ne (empty $before) (empty $secret) }}
-    {{- fail "tls cannot be turned on or off after the install, because the members know each other by their URLs. Install another release, and restore a backup into it" }}
+    {{- fail "tls cannot be turned on or off after the install, because the members know each other by their URLs. To correct a release that has never started, uninstall it and install it again. Otherwise restore a backup into another release" }}
   {{- end }}
   {{- if not (contains (printf "%s:2380" (include "metastore.domain" $)) (toJson .spec.template.spec)) }}
     {{- fail "clusterDomain cannot be changed after the install, because the members know each other by their URLs" }}
@@ -22,8 +26,8 @@
   {{- with and $before (lookup "v1" "Secret" $namespace $before) }}
     {{- $old := dig "data" "ca.crt" "" . | b64dec | trim }}
     {{- $new := lookup "v1" "Secret" $namespace $secret | dig "data" "ca.crt" "" | b64dec | trim }}
-    {{- if and (ne $before $secret) (not (and $new (or (contains $old $new) (contains $new $old)))) }}
-      {{- fail (printf "the secret %s does not exist or has another CA than %s, so restarted members would not trust the others" $secret $before) }}
+    {{- if and (ne $before $secret) (or (empty $new) (ne $old $new)) }}
+      {{- fail (printf "the secret %s does not exist or has another ca.crt than %s, so restarted members might not trust the others" $secret $before) }}
     {{- end }}
     {{- with and $.Values.tls.issuerRef (lookup "cert-manager.io/v1" "Certificate" $namespace $name) }}
       {{- $issuer := $.Values.tls.issuerRef }}

@@ -5,3 +5,5 @@ kind: ConfigMap
 {{ include "metastore.metadata" (list . "") }}
 data:
   members: {{ include "metastore.members" . | quote }}
+  # For the next hook. While one pod is forced, the volumes of the others may still have the only data.
+  replicas: {{ .Values.replicas | quote }}

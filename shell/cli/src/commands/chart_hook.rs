@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use futures_util::future::join_all;
-use metastore_client::{Client, RETRY_PAUSE};
+use metastore_client::{CallError, Client, RETRY_PAUSE};
 use metastore_core::api::join::MemberList;
 use metastore_proto::etcdserverpb::RangeRequest;
 use metastore_proto::metastorepb::drain_request::Action;
@@ -89,12 +89,14 @@ impl ChartHook {
         );
         let release = Release::connect(&self.name)?;
         // Tools that only render the chart run its hooks before the first install too.
-        let Some(before) = release.members().await? else {
+        let Some((before, replicas)) = release.members().await? else {
             return Ok(());
         };
         // The ConfigMap alone is not enough, because an earlier hook may have been killed after it had changed that.
         let mut pods = names(&before);
         pods.extend(release.pods().await?.into_keys());
+        // A force that has not taken effect must not become a way to drop pods. Those that stay may all be empty.
+        pods.extend(replicas.into_iter().filter(|_| self.step == Step::Scale));
         let leaving = &pods - &names(&self.members);
         match self.step {
             Step::Recover if leaving.is_empty() => Ok(()),
@@ -129,12 +131,16 @@ impl ChartHook {
         let staying = names(&self.members);
         let clients = self.clients(staying.iter().chain(leaving))?;
         let check = async || check_staying(&overview(&clients).await?, &staying);
-        until_signal(retry(self.timeout, check)).await.map_err(|error| {
-            anyhow!(
-                "{error:#}. Nothing was changed. Pods can leave only while all that stay are working voters, so fix that first. \
-                 If the cluster has never started, add --no-hooks"
-            )
-        })?;
+        if let Err(error) = until_signal(retry(self.timeout, check)).await {
+            let advice = match is_denied(&error) {
+                true => "Set auth.rootPasswordSecret to a secret with the present password of root",
+                false => {
+                    "Pods can leave only while all that stay are working voters, so fix that first. If the cluster has never \
+                     started, add --no-hooks"
+                }
+            };
+            bail!("{error:#}. Nothing was changed. {advice}");
+        }
         let leaving = &clients[staying.len()..];
         let removed = until_signal(async {
             // A removal would break the calls of their clients.
@@ -182,12 +188,19 @@ fn names(text: &str) -> BTreeSet<String> {
         .collect()
 }
 
-/// Repeats `attempt` until it succeeds, and returns its last error after `limit`.
+/// Whether a member has answered that it will not serve this client.
+fn is_denied(error: &anyhow::Error) -> bool {
+    let call = error.downcast_ref::<CallError>();
+    call.is_some_and(|it| !it.is_transient())
+}
+
+/// Repeats `attempt` until it succeeds or is denied, and returns its last error after `limit`.
 async fn retry<T>(limit: Duration, attempt: impl AsyncFn() -> Result<T>) -> Result<T> {
     let (deadline, mut said) = (Instant::now() + limit, String::new());
     loop {
         let reason = match attempt().await {
-            Err(error) if Instant::now() < deadline => format!("{error:#}"),
+            Err(error) if is_denied(&error) => return Err(error),
+            Err(error) if Instant::now() < deadline => error.to_string(),
             result => return result,
         };
         if reason != said {

@@ -15,6 +15,7 @@ from .guide import Guide
 from .release import Writer, evict, in_any_pod, members, node_of, replicas, revision, settle, upgrade, wait_for_log
 
 SECURE = "Install with TLS, authentication and backups"
+SCALE = "Scale and roll back"
 RECOVER = "Recover from the loss of a majority"
 RANDOM_ROUNDS = int(os.environ.get("METASTORE_TEST_ROUNDS", 10))
 [ENDPOINT] = re.findall(r"Clients connect to `(.*?)`", (ROOT / "docs/operating/containers.md").read_text())
@@ -22,14 +23,14 @@ RANDOM_ROUNDS = int(os.environ.get("METASTORE_TEST_ROUNDS", 10))
 
 def scale(guide, writer):
     first = settle()
-    guide.run("Scale", REPLICAS=5)
-    guide.run("Scale", REPLICAS=3)
+    guide.run(SCALE, REPLICAS=5)
+    guide.run(SCALE, REPLICAS=3)
     assert members() == first, "Helm has returned while the leaving pods were members"
     node = node_of(1)
     run("kubectl", "drain", node, "--pod-selector=statefulset.kubernetes.io/pod-name=metastore-1")
     writer.expect("a node was drained right after scaling from 5 to 3")
 
-    error_of(lambda: guide.run("Scale", REPLICAS=2))
+    error_of(lambda: guide.run(SCALE, REPLICAS=2))
     assert "metastore-1 is not a working voter" in run("kubectl", "logs", "job/metastore-scale")
     assert replicas() == 3 and members() == first
     writer.expect("scaling down was refused while a pod that stays was down")
@@ -42,12 +43,12 @@ def scale(guide, writer):
     assert settle() == first
     writer.expect("a deleted pod has waited for the one that was down")
 
-    guide.run("Scale", REPLICAS=1)
+    guide.run(SCALE, REPLICAS=1)
     single = revision()
-    guide.run("Scale", REPLICAS=3)
-    guide.run("Scale", 1, REVISION=single)
+    guide.run(SCALE, REPLICAS=3)
+    guide.run(SCALE, 1, REVISION=single)
     assert list(members()) == ["metastore-0"]
-    guide.run("Scale", 1, REVISION=single + 1)
+    guide.run(SCALE, 1, REVISION=single + 1)
     writer.expect("3 replicas were scaled and rolled back to 1, and back to 3")
 
 
@@ -69,7 +70,7 @@ def make_mistakes(guide, writer):
         run("kubectl", "wait", "statefulset/metastore", f"--for=jsonpath={{.status.replicas}}={count}", "--timeout=100s")
     assert settle() == before
     upgrade("replicas=4", "--force-conflicts")
-    guide.run("Scale", REPLICAS=3)
+    guide.run(SCALE, REPLICAS=3)
     writer.expect("kubectl scale has removed nobody", needs_quorum=False)
 
     guide.run("Uninstall")
@@ -107,18 +108,28 @@ def take_random_steps(guide, writer):
 
 def reuse_claims(guide):
     """The claim of pod 3 outlives its cluster."""
-    guide.run("Scale", REPLICAS=4)
+    guide.run(SCALE, REPLICAS=4)
     guide.run("Uninstall")
+    assert "not for an install" in error_of(lambda: run("helm", "install", "metastore", ROOT / "contrib/chart", "--set=recovery.forceNewClusterFrom=3,replicas=4"))
     run("kubectl", "delete", "pvc", *(f"data-metastore-{it}" for it in range(3)))
-    guide.run("Helm")
+    assert "data-metastore-3 is left" in guide.run("Helm")
     upgrade("replicas=4")
     wait_for_log(3, "delete the pod's volume claim")
     guide.run("Replace a volume", N=3)
     settle()
+    passed("the claim of an earlier cluster was replaced as the pod's log says")
+
+
+def add_authentication(guide):
+    guide.run("Turn on authentication later", PASSWORD="later")
+    assert "Authentication Status: true" in in_any_pod("etcdctl", "auth", "status")
+    error_of(lambda: upgrade("replicas=3,auth.rootPasswordSecret="))
+    assert "Set auth.rootPasswordSecret" in run("kubectl", "logs", "job/metastore-scale")
+    run("kubectl", "delete", "secret/metastore-root", "job/metastore-scale")
     guide.run("Uninstall")
     guide.run("Uninstall", 1)
     assert not get("pvc")["items"]
-    passed("the claim of an earlier cluster was replaced as the pod's log says")
+    passed("authentication was turned on later, and the release was deleted")
 
 
 def secret_file(name, key):
@@ -156,7 +167,7 @@ def install_securely(guide):
     writer = root_writer("second")
     writer.expect("the password was changed")
     assert "cannot be changed" in error_of(lambda: upgrade("tls.issuerRef.name=self-signed"))
-    assert "another CA" in error_of(lambda: upgrade("tls.secretName=metastore-root"))
+    assert "another ca.crt" in error_of(lambda: upgrade("tls.secretName=metastore-root"))
     for name, secret in [("metastore-ca", "metastore-ca"), ("metastore", "metastore-tls")]:
         before = secret_file(secret, "ca.crt")
         # This is the condition that `cmctl renew` sets.
@@ -165,8 +176,8 @@ def install_securely(guide):
         eventually(lambda: require(secret_file(secret, "ca.crt") != before, f"{name} is not renewed"))
     # The new pod has the renewed CA and certificate at once, and the others only later.
     guide.run("Replace a volume", N=1)
-    guide.run("Scale", REPLICAS=4)
-    guide.run("Scale", REPLICAS=3)
+    guide.run(SCALE, REPLICAS=4)
+    guide.run(SCALE, REPLICAS=3)
     writer.expect("the CA and the certificate were renewed, a volume was replaced, and the cluster was scaled")
     return writer
 
@@ -195,13 +206,15 @@ def recover(guide, earlier):
     upgrade("recovery.forceNewClusterFrom=0")
     run("kubectl", "delete", "pod", "metastore-0")
     wait_for_log(0, "force a member that has data")
+    error_of(lambda: upgrade("recovery.forceNewClusterFrom=-1,replicas=1"))
+    assert "no member serves" in run("kubectl", "logs", "job/metastore-scale")
     guide.run(RECOVER, N=1)
     assert replicas() == 3 and "--force-new-cluster" not in get("pod", "metastore-1")["spec"]["containers"][0]["args"]
     before, deployed = settle(), revision()
     error_of(lambda: run("helm", "rollback", "metastore"))
     assert "has a recovery value" in run("kubectl", "logs", "job/metastore-repeat-recovery") and settle() == before
     assert "another operation" in error_of(lambda: upgrade("replicas=3")), "Helm no longer needs the guide's advice"
-    guide.run("Scale", 1, REVISION=deployed)
+    guide.run(SCALE, 1, REVISION=deployed)
     earlier = check("the survivor was forced, and a rollback to that was refused")
 
     lose_volumes(range(3))
@@ -229,6 +242,7 @@ def main():
     take_random_steps(guide, writer)
     writer.stop()
     reuse_claims(guide)
+    add_authentication(guide)
     start_services(guide)
     recover(guide, install_securely(guide))
     guide.check_all_were_run()

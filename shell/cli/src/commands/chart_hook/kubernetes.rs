@@ -66,10 +66,14 @@ impl Release {
         })
     }
 
-    /// The list in the ConfigMap, or `None` if there is no ConfigMap.
-    pub(super) async fn members(&self) -> Result<Option<String>> {
+    /// The list in the ConfigMap, and the pods that its number of replicas stands for. `None` if there is no ConfigMap.
+    pub(super) async fn members(&self) -> Result<Option<(String, Vec<String>)>> {
         let map = self.get(&self.config_map()).await?;
-        Ok(map.map(|it| it["data"]["members"].as_str().unwrap_or_default().into()))
+        Ok(map.map(|map| {
+            let text = |key: &str| map["data"][key].as_str().unwrap_or_default();
+            let replicas = self.pod_names().take(text("replicas").parse().unwrap_or(0));
+            (text("members").into(), replicas.collect())
+        }))
     }
 
     /// Replaces the list `from` with `to`, and has the kubelets pass it on.
