@@ -3,7 +3,6 @@
 
 mod jwt;
 mod passwords;
-pub(crate) mod root_user;
 mod tokens;
 mod worker;
 
@@ -18,7 +17,7 @@ use metastore_core::auth::token::SimpleToken;
 use parking_lot::Mutex;
 
 pub(crate) use self::jwt::{Jwt, SignError};
-pub(crate) use self::passwords::{PASSWORD_BYTES_MAX, Passwords};
+pub(crate) use self::passwords::{PASSWORD_BYTES_MAX, Passwords, hash_password};
 use self::tokens::Session;
 pub(crate) use self::tokens::{Tokens, digest, random_secret};
 use crate::config::{AuthConfig, AuthToken};

@@ -39,7 +39,7 @@ type Tags = [Option<hmac::Tag>; 2];
 type LastPasswords = tokio::sync::Mutex<Tags>;
 
 /// Hashes a new password in the format that etcd uses.
-pub(super) fn hash(password: &str, cost: u32) -> Vec<u8> {
+pub(crate) fn hash_password(password: &str, cost: u32) -> Vec<u8> {
     bcrypt::hash_with_salt(password, cost, random())
         .expect("the cost is valid")
         .format_for_version(bcrypt::Version::TwoA)
@@ -58,7 +58,7 @@ impl Passwords {
         }
     }
 
-    /// Runs [`hash`] on the thread for passwords.
+    /// Runs [`hash_password`] on the thread for passwords.
     pub(crate) async fn hash(
         &self,
         password: String,
@@ -66,7 +66,7 @@ impl Passwords {
     ) -> Result<Vec<u8>, Overloaded> {
         let cost = self.cost;
         self.worker
-            .run(deadline, move || hash(&password, cost))
+            .run(deadline, move || hash_password(&password, cost))
             .await
     }
 

@@ -7,8 +7,8 @@ use metastore_core::state::published::Published;
 use metastore_disk::data_dir::MemberIdentity;
 
 use super::connections::ThreadQueues;
+use super::root_user::RootUser;
 use super::{Shared, StartError, Stopped, membership_monitor};
-use crate::auth::root_user::RootUser;
 use crate::backup::PendingReadiness;
 use crate::config::Config;
 use crate::logging::rate_limit::LogRateLimit;
@@ -64,7 +64,7 @@ pub(super) fn wait_until_voting(
 }
 
 /// With `--root-password-env`, waits until auth is enabled, however long that takes. Only enabling it needs a quorum.
-pub(super) fn wait_for_auth(
+fn wait_for_auth(
     config: &Config,
     member: &MemberHandle,
     queues: &[ThreadQueues],
@@ -98,13 +98,15 @@ pub(super) fn wait_for_auth(
     Ok(())
 }
 
-/// Waits for a while until the member is ready. Gives `readiness` back if it is not.
+/// Waits for auth, and then for a while until the member is ready. Gives `readiness` back if it is not.
 pub(super) fn wait_until_ready(
     config: &Config,
     member: &MemberHandle,
     readiness: Receiver<Readiness>,
+    queues: &[ThreadQueues],
     stopped: &Receiver<Stopped>,
 ) -> Result<PendingReadiness, StartError> {
+    wait_for_auth(config, member, queues, stopped)?;
     let unready = match readiness.recv_timeout(READY_TIMEOUT) {
         Ok(_) => None,
         Err(RecvTimeoutError::Timeout) => {

@@ -7,12 +7,12 @@ use metastore_core::api::error::RequestError;
 use metastore_core::auth::ROOT;
 use metastore_proto::etcdserverpb::AuthUserGrantRoleRequest;
 
-use super::passwords::{self, PASSWORD_BYTES_MAX};
+use crate::auth::{PASSWORD_BYTES_MAX, hash_password};
 use crate::config::AuthConfig;
 use crate::member::handle::MemberHandle;
 
 /// The password that root gets if auth is disabled.
-pub(crate) struct RootUser {
+pub(super) struct RootUser {
     password: String,
     bcrypt_cost: u32,
 }
@@ -22,7 +22,7 @@ impl RootUser {
     ///
     /// # Errors
     /// If the variable is missing, empty or too long. Going on without it would serve everybody.
-    pub(crate) fn of(config: &AuthConfig) -> Result<Option<Self>> {
+    pub(super) fn of(config: &AuthConfig) -> Result<Option<Self>> {
         let Some(name) = &config.root_password_env else {
             return Ok(None);
         };
@@ -39,10 +39,10 @@ impl RootUser {
     }
 
     /// The user as the log stores it. This blocks for one run of bcrypt.
-    pub(crate) fn hashed(&self) -> UserPassword {
+    pub(super) fn hashed(&self) -> UserPassword {
         UserPassword {
             name: ROOT.into(),
-            hash: Some(passwords::hash(&self.password, self.bcrypt_cost)),
+            hash: Some(hash_password(&self.password, self.bcrypt_cost)),
         }
     }
 
@@ -53,7 +53,7 @@ impl RootUser {
     ///
     /// # Errors
     /// That of the first step that fails. All steps can be repeated.
-    pub(crate) async fn enable_auth(
+    pub(super) async fn enable_auth(
         user: &UserPassword,
         member: &MemberHandle,
     ) -> Result<(), RequestError> {

@@ -1,5 +1,5 @@
 // The controllers of cert-manager, for `cargo x kubelet`.
-module cert-manager
+module issuers
 
 go 1.26.0
 
