@@ -177,6 +177,7 @@ fn every_flag_of_etcd_is_accepted_and_no_other() {
             "flight-recorder",
             "flight-recorder-bytes",
             "generate",
+            "hints",
             "initial-cluster-file",
             "max-inflight-calls",
             "max-inflight-request-bytes",
@@ -184,6 +185,7 @@ fn every_flag_of_etcd_is_accepted_and_no_other() {
             "max-open-streams",
             "max-page-bytes",
             "page-retention",
+            "root-password-env",
             "take-over-client-urls",
             "value-memory-bytes"
         ]
