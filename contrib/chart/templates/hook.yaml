@@ -38,7 +38,7 @@ kind: Job
     helm.sh/hook-output-log-policy: hook-failed
 spec:
   backoffLimit: 0
-  # A pod that starts after Helm has given up must not change the list any more.
+  # Less than Helm's default timeout, so that a pod that starts late does not change the list after Helm has given up.
   activeDeadlineSeconds: 280
   ttlSecondsAfterFinished: 3600
   template:
