@@ -212,6 +212,9 @@ pub(crate) struct Compare {
     /// The MetaStore server binary
     #[arg(long)]
     pub(crate) metastore: Option<PathBuf>,
+    /// The program that times Kubernetes' watch cache (`cargo x compare --suite watch-cache` builds it and passes it)
+    #[arg(long, required_if_eq("suite", "watch-cache"))]
+    pub(crate) cacher: Option<PathBuf>,
     /// Measure only this server
     #[arg(long, value_enum)]
     pub(crate) only: Option<Side>,
@@ -281,6 +284,8 @@ pub(crate) enum SuiteName {
     Network,
     /// Clusters of three members that are idle, lightly loaded, or have a single client
     Light,
+    /// Consistent reads through the watch cache of Kubernetes 1.38, with one member and with three
+    WatchCache,
 }
 
 impl LoadArgs {

@@ -29,6 +29,7 @@ pub(crate) mod server;
 mod storage_suite;
 mod stream_suite;
 pub(crate) mod table;
+mod watch_cache_suite;
 
 /// Runs the comparison and prints its tables. Returns whether nothing failed.
 pub(crate) fn compare(options: &Compare) -> io::Result<bool> {
@@ -65,6 +66,9 @@ pub(crate) fn compare(options: &Compare) -> io::Result<bool> {
     }
     if options.suite == SuiteName::Storage {
         comparison.storage_suite(options, directory.path(), selected)?;
+    }
+    if options.suite == SuiteName::WatchCache {
+        comparison.watch_cache_suite(options, directory.path(), selected)?;
     }
     print!("{}", comparison.results);
     Ok(comparison.results.failures.is_empty())
@@ -306,6 +310,7 @@ fn notes(options: &Compare, directory: &Path) -> io::Result<Vec<String>> {
     let members = match options.suite {
         SuiteName::Cluster | SuiteName::Light => "three members each, all on this machine",
         SuiteName::Network => "three or five members each, behind proxies",
+        SuiteName::WatchCache => "one or three members each",
         _ => "one member each",
     };
     let mut notes = vec![

@@ -58,6 +58,8 @@ pub struct MemberConfig {
     pub learners_max: usize,
     /// Whether this member, while it leads, promotes the learners that have caught up.
     pub auto_promote_learners: bool,
+    /// Whether this member hands the leadership to one without this setting. It still votes and campaigns as usual.
+    pub avoids_leadership: bool,
     /// Whether changes of the membership that endanger the quorum are rejected.
     pub strict_reconfiguration: bool,
     /// The interval of corruption checks. None for no checks.
@@ -142,6 +144,7 @@ impl MemberConfig {
             auto_compaction: AutoCompaction::Off,
             learners_max: 1,
             auto_promote_learners: false,
+            avoids_leadership: false,
             strict_reconfiguration: true,
             comparison_interval: Some(Duration::from_secs(5)),
             limits: MemberLimits {

@@ -175,6 +175,10 @@ impl Member {
                 directory,
                 known,
             } => self.handle_handshake(from, directory, known),
+            Input::Draining(is_draining) => {
+                self.requests.leader_transfer.offers.is_draining = is_draining
+            }
+            Input::PeerGone(peer) => self.handle_peer_gone(peer),
             Input::PeerUnreachable { message, reason } => self.handle_unreachable(message, reason),
             Input::PeerProgress(peer) => cx.update_link(peer, |it| it.progressed_at = now),
             Input::Written { up_to, result } => {

@@ -11,6 +11,7 @@ mod hub;
 mod index;
 mod intervals;
 mod large_revision;
+mod progress_windows;
 mod response;
 mod stream;
 mod streams;

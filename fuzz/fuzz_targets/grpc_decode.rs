@@ -134,7 +134,9 @@ fn watch(bytes: &[u8]) {
         Some(RequestUnion::CancelRequest(cancel)) => {
             hub.cancel(&store.view(), stream, cancel.watch_id);
         }
-        Some(RequestUnion::ProgressRequest(_)) => hub.request_progress(&store.view(), stream),
+        Some(RequestUnion::ProgressRequest(_)) => {
+            hub.request_progress(&store.view(), Duration::ZERO, stream)
+        }
     }
     let put = PutRequest {
         key: b"a".to_vec(),

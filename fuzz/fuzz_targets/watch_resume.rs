@@ -104,6 +104,7 @@ struct World {
 
 const CONFIG: HubConfig = HubConfig {
     progress_interval: Duration::from_secs(10),
+    progress_window: Duration::from_secs(30),
     fragment_bytes: 120,
     stream_bytes_max: 400,
     hub_bytes_max: usize::MAX,
@@ -191,7 +192,7 @@ impl World {
                 if let Some(index) = self.index(*which) {
                     let client = &self.clients[index];
                     let Member { hub, view } = &mut self.members[client.at];
-                    hub.request_progress(view, client.stream);
+                    hub.request_progress(view, self.now, client.stream);
                 }
             }
             Op::Read(which, count) => {

@@ -115,6 +115,8 @@ pub struct Config {
     pub force_new_cluster: bool,
     /// Promote learners that have caught up.
     pub auto_promote_learners: bool,
+    /// Hand the leadership to a member without this setting, whenever one is in sync.
+    pub avoid_leadership: bool,
     /// The maximum number of learners.
     pub max_learners: u32,
 
@@ -174,6 +176,8 @@ pub struct Config {
     pub pages: PagesConfig,
     /// Interval of watch progress notifications, at least 100 ms.
     pub watch_progress_notify_interval: Duration,
+    /// For how long after a progress request a watch stream is told of each new revision. Zero turns that off.
+    pub watch_progress_window: Duration,
     /// Serve the JSON gateway under /v3/.
     pub enable_grpc_gateway: bool,
 }

@@ -102,6 +102,7 @@ use crate::tls::Tls;
 use crate::transport::connection_limits::ConnectionLimits;
 use crate::transport::connection_limits::{self, TooFewFiles};
 use crate::transport::listeners::{ListenError, Listeners};
+use crate::transport::panic_hook;
 use crate::{metrics, traces};
 
 /// Why a server cannot start. Each text is one line that says what to change.
@@ -307,6 +308,9 @@ impl Server {
     /// Waits for a signal or a failure, and then stops the client connections, the member and the WAL, in that order. A
     /// second signal during the shutdown exits the process at once.
     pub fn run(self) -> Stopped {
+        if cfg!(panic = "abort") {
+            panic_hook::install();
+        }
         let stopped = self
             .stopped
             .recv()
@@ -317,10 +321,16 @@ impl Server {
             tracing::info!("closing etcd server");
             self.step_down();
         }
-        self.connections.stop();
-        // An error means that the member thread has ended already, because the log failed.
-        let _ = self.calls.send(MemberCall::Stop);
-        self.peers.stop();
+        if let Stopped::DiskFailed(_) = stopped {
+            // The member has ended. The others elect a new leader once its sockets close, which must not wait for clients.
+            self.peers.stop();
+            self.connections.stop();
+        } else {
+            self.connections.stop();
+            // An error means that the member has ended already.
+            let _ = self.calls.send(MemberCall::Stop);
+            self.peers.stop();
+        }
         self.wal.stop();
         metrics::log_wal_summary();
         self.access_log.flush();

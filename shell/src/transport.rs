@@ -5,6 +5,7 @@ pub(crate) mod frames;
 mod hpack;
 pub(crate) mod incoming;
 pub mod listeners;
+pub(crate) mod panic_hook;
 pub(crate) mod preface;
 pub(crate) mod rejection;
 mod request_head;

@@ -22,6 +22,7 @@ use crate::runner::trace::now;
 use crate::story::event::Kind;
 
 pub(crate) mod coincidences;
+pub(crate) mod crash_hints;
 pub(crate) mod divergence;
 pub(crate) mod lost_answer;
 pub(crate) mod maintenance;
@@ -30,6 +31,9 @@ pub(crate) mod targeted;
 
 /// Starts the tasks of all scheduled faults.
 pub(crate) fn start_schedule(cluster: &Rc<Cluster>) {
+    if cluster.world.false_hint_ms > 0 {
+        spawn_local(crash_hints::mislead(Rc::clone(cluster)));
+    }
     for fault in rounds::schedule(cluster) {
         spawn_local(run_scheduled(Rc::clone(cluster), fault));
     }

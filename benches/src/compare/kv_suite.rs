@@ -33,6 +33,7 @@ pub(crate) fn rows(name: SuiteName) -> &'static [Row] {
         | SuiteName::Cluster
         | SuiteName::Kubernetes
         | SuiteName::Light
+        | SuiteName::WatchCache
         | SuiteName::Storage
         | SuiteName::Network => &[],
     }

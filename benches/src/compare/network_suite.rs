@@ -11,7 +11,7 @@ use metastore_links::{Condition, Links};
 use super::cluster::{Cluster, Findings, member_status};
 use super::kv_suite::{KEY_BYTES, LINEARIZABLE};
 use super::server::ServerConfig;
-use super::{Comparison, TIMEOUT, programs};
+use super::{Comparison, SETTLE_TIME, TIMEOUT, programs};
 use crate::arguments::Compare;
 use crate::measurement::{Measurement, Metric};
 use crate::workloads::driver::{self, Plan};
@@ -24,13 +24,18 @@ type Row = (&'static str, usize, u64, fn(&mut Trial) -> io::Result<()>);
 /// This row needs `--freeze`.
 const SHARED_DISKS: &str = "all disks stall";
 
-const ROWS: [Row; 7] = [
+/// In this row, MetaStore's last member has `--avoid-leadership`.
+const TIE_BREAKER: &str = "one member is 80 ms away";
+
+const ROWS: [Row; 9] = [
     (SHARED_DISKS, 3, 0, shared_disks),
     ("a follower behind 5 Mbit/s", 3, 0, narrow_follower),
     ("round trips of 300 ms", 3, 300, far_apart),
     ("round trips of 600 ms", 3, 600, far_apart),
     ("round trips of 80 ms", 3, 80, throughput),
     ("two members cannot be dialled", 3, 0, undialled),
+    ("a proxy resets connections", 3, 0, resets),
+    (TIE_BREAKER, 3, 0, tie_breaker),
     ("five members share 2 Mbit/s", 5, 40, overloaded),
 ];
 
@@ -99,6 +104,9 @@ impl Comparison {
                 let names = &["m1", "m2", "m3", "m4", "m5"][..size];
                 let mut configs =
                     ServerConfig::cluster(binary, arguments, &directory.join(name), names)?;
+                if row == TIE_BREAKER && name == "metastore" {
+                    configs[size - 1].add_flag("--avoid-leadership");
+                }
                 let data = mount.map(tempfile::tempdir_in).transpose()?;
                 if let Some(data) = &data {
                     configs.iter_mut().for_each(|it| it.store_in(data.path()));
@@ -372,6 +380,45 @@ fn undialled(trial: &mut Trial) -> io::Result<()> {
     trial
         .run(trial.follower, Load::puts(10, 4000).per_second(50.0))
         .map(drop)
+}
+
+/// All connections of the leader end at once, as at a crash, but it lives.
+fn resets(trial: &mut Trial) -> io::Result<()> {
+    let term = trial.term();
+    for _ in 0..10 {
+        (0..3).for_each(|other| trial.links.reset(trial.leader, other));
+        thread::sleep(Duration::from_millis(300));
+    }
+    trial.run(trial.follower, Load::puts(10, 256).per_second(50.0))?;
+    trial.add(Metric::count(
+        "new terms after ten resets",
+        "terms",
+        trial.term().saturating_sub(term),
+    ));
+    trial.check_term(term);
+    Ok(())
+}
+
+/// The distant member becomes the leader, as it may in any election.
+fn tie_breaker(trial: &mut Trial) -> io::Result<()> {
+    let far = Condition {
+        delay: Duration::from_millis(40),
+        ..Condition::default()
+    };
+    for (from, to) in [(0, 2), (2, 0), (1, 2), (2, 1)] {
+        trial.links.set(from, to, far);
+    }
+    // It may have won the first election, and have handed over already.
+    thread::sleep(SETTLE_TIME);
+    let (leader, endpoints) = (trial.cluster.leader()?, trial.cluster.endpoints());
+    member_status::move_leader(endpoints[leader], endpoints[2], TIMEOUT)
+        .map_err(|it| io::Error::other(it.to_string()))?;
+    let puts = trial.run(0, Load::puts(200, 256).per_second(40.0))?;
+    trial.add(Metric::milliseconds(
+        "median of puts after it is elected",
+        puts.latency.quantile(0.5),
+    ));
+    Ok(())
 }
 
 /// The writes need three times the bandwidth, so some of them may time out.

@@ -91,6 +91,11 @@ impl ServerConfig {
         }
     }
 
+    /// Adds a flag that only this member gets.
+    pub(crate) fn add_flag(&mut self, flag: &str) {
+        self.member.flags.push(flag.to_owned());
+    }
+
     /// Keeps the data in `directory`, apart from the log.
     pub(crate) fn store_in(&mut self, directory: &Path) {
         self.member.data_dir = directory.join(&self.member.name);

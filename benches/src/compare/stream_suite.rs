@@ -60,6 +60,7 @@ pub(super) fn of(name: SuiteName) -> Vec<Scenario> {
         | SuiteName::Cluster
         | SuiteName::Kubernetes
         | SuiteName::Light
+        | SuiteName::WatchCache
         | SuiteName::Storage
         | SuiteName::Network => Vec::new(),
         SuiteName::Watch => WATCH.to_vec(),
@@ -106,6 +107,15 @@ const WATCH: &[Scenario] = &[
         "watch, 1000 watchers of one key, 100 puts in flight",
         Work::Deliver(watch::Config {
             in_flight: 100,
+            ..THOUSAND
+        }),
+    ),
+    // In the row above, the faster server does more work. Here both do the same.
+    rounds(
+        "watch, 1000 watchers of one key, 300 puts/s",
+        Work::Deliver(watch::Config {
+            in_flight: 100,
+            rate: Some(300.0),
             ..THOUSAND
         }),
     ),

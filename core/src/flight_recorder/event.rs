@@ -189,6 +189,8 @@ fn describe(input: &Input, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         Input::Memory(shares) => write!(f, "{shares:?}"),
         Input::LogRoom(bytes) => write!(f, "the disk has room for {bytes} bytes of entries"),
         Input::BrokenFile => write!(f, "a file of the store is broken"),
+        Input::Draining(is_draining) => write!(f, "draining: {is_draining}"),
+        Input::PeerGone(peer) => write!(f, "{peer:x} seems to have exited"),
         Input::PeerProgress(peer) => write!(f, "delayed messages are reaching {peer:x}"),
         Input::StepEnded => write!(f, "a long step has ended"),
         Input::LockCallEnded { call, end } => write!(f, "lock call {call} ends: {end:?}"),

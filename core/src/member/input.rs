@@ -104,6 +104,11 @@ pub enum Input {
     DiskFault(Option<Trouble>),
     /// The memory limit has changed.
     Memory(MemoryShares),
+    /// A hint that the process of this peer has exited: its connections have ended, all their messages have been passed on,
+    /// and its address refuses a new one. A false hint can cause an election, but no wrong result.
+    PeerGone(u64),
+    /// Whether this member is being drained, whenever that may have changed. It then accepts no offer of the leadership.
+    Draining(bool),
 }
 
 /// The contents of the disk at the start of a member.

@@ -53,10 +53,12 @@ impl InputBatch {
             Input::Peer { .. }
             | Input::Handshake { .. }
             | Input::PeerUnreachable { .. }
+            | Input::PeerGone(_)
             | Input::PeerProgress(_) => self.peer_messages.push(input),
-            Input::Question(_) | Input::Answer { .. } | Input::MemberList(_) => {
-                self.cluster_changes.push(input)
-            }
+            Input::Question(_)
+            | Input::Answer { .. }
+            | Input::MemberList(_)
+            | Input::Draining(_) => self.cluster_changes.push(input),
             Input::LockCallEnded { .. } => self.ended_calls.push(input),
             Input::Requests(requests) => {
                 for (token, request) in requests {

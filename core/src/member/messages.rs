@@ -9,9 +9,9 @@ use super::cluster::member_discovery::{is_from_removed, is_removed, left_member}
 use super::context::Context;
 use super::requests::read_index;
 use super::storage::value_repair::ValueRepair;
-use crate::member::{Output, Stop};
+use crate::member::{Output, Report, Stop};
 use crate::raft::disk_op::DiskOp;
-use crate::raft::message::{Body, Forwarded, PeerMessage, STALL_NOTICE};
+use crate::raft::message::{Body, Forwarded, LEADERSHIP_OFFER, PeerMessage, STALL_NOTICE};
 use crate::raft::network::{Reply, Request};
 use crate::raft::outbox::OutgoingMessage;
 use crate::raft::snapshot_send::Chunk;
@@ -36,7 +36,21 @@ impl Member {
         {
             return self.stop(last);
         }
+        self.cluster.election_timer.handle_handshake(from);
+        if self.cx.is_leader() {
+            // A member that has restarted would otherwise wait for the end of the pause in its replication.
+            let raft = self.cx.raft.clone();
+            self.cx
+                .spawn(async move { raft.trigger().reset_backoff([from]).await });
+        }
         self.stop_if_outgrown(from, false);
+    }
+
+    pub(super) fn handle_peer_gone(&mut self, peer: u64) {
+        self.requests.leader_transfer.offers.handle_gone(peer);
+        if self.cluster.election_timer.handle_peer_gone(&self.cx, peer) {
+            self.cx.output(Output::Report(Report::LeaderGone(peer)));
+        }
     }
 
     /// Handles a peer's message, unless the check of the peer's data directory id holds or drops it.
@@ -215,13 +229,7 @@ impl Member {
                     .member_discovery
                     .handle_removal_notice(&self.cx, from, call);
             }
-            // A corrupt member does not accept leadership. The old leader is silent now, so a sound member gets elected.
-            Request::Transfer(_) if self.cluster.corruption_check.is_corrupt() => return,
-            Request::Transfer(_) => self.cluster.election_timer.handle_transfer(&self.cx),
-            Request::PreVote(ref it) => self
-                .cluster
-                .election_timer
-                .handle_pre_vote(&self.cx, from, it),
+            _ if !self.admit_election(from, call, &request) => return,
             _ => {}
         }
         if let Request::Append(append) | Request::AppendInOrder(append) = &request {
@@ -245,6 +253,27 @@ impl Member {
             let reply = rpc::serve(&raft, &log, request).await;
             outbox.borrow_mut().reply(from, call, reply);
         });
+    }
+
+    /// Returns whether raft may get this request, as far as elections are concerned. Otherwise the call has been handled.
+    fn admit_election(&mut self, from: u64, call: u64, request: &Request) -> bool {
+        let (cx, timer) = (&self.cx, &mut self.cluster.election_timer);
+        if let Request::Vote(ballot) | Request::PreVote(ballot) = request
+            && let Some(refusal) = timer.refusal(cx, from, ballot)
+        {
+            cx.outbox
+                .borrow_mut()
+                .reply(from, call, Reply::Vote(refusal));
+            return false;
+        }
+        match request {
+            // A corrupt member does not accept leadership. The old leader is silent now, so a sound member gets elected.
+            Request::Transfer(_) if self.cluster.corruption_check.is_corrupt() => return false,
+            Request::Transfer(_) => timer.handle_transfer(cx),
+            Request::PreVote(ballot) => timer.handle_pre_vote(cx, from, ballot),
+            _ => {}
+        }
+        true
     }
 
     /// Returns whether raft may get this append. Otherwise the call has been handled.
@@ -352,6 +381,12 @@ impl Member {
                 .requests
                 .read_index
                 .handle_response(cx, from, number, None),
+            Forwarded::LeadershipCheck { term } if number == LEADERSHIP_OFFER => {
+                self.handle_offer(from, term)
+            }
+            Forwarded::LeadershipConfirmed { term } if number == LEADERSHIP_OFFER => {
+                self.handle_acceptance(from, term)
+            }
             Forwarded::LeadershipCheck { term } => {
                 read_index::respond_to_quorum_check(cx, from, number, term);
             }

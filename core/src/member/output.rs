@@ -142,6 +142,10 @@ pub enum Report {
     /// This member had deferred to its leader and declared itself corrupt, but a majority agrees with its state. It
     /// serves requests again.
     CorruptionCleared,
+    /// The leader with this id seems to have exited, so this member does not wait for the election timeout.
+    LeaderGone(u64),
+    /// This member avoids leadership, and is handing it to the member with this id.
+    HandsOver(u64),
     /// Damaged values were replaced with intact copies.
     ValuesRepaired {
         /// Their number.

@@ -413,7 +413,7 @@ impl Cluster {
     fn record_report(&mut self, id: u64, report: Report) {
         match report {
             Report::SnapshotWithheld { target, differs } => self.withheld.push((target, differs)),
-            Report::LockKeyCleanupFailed(_) => {}
+            Report::LockKeyCleanupFailed(_) | Report::LeaderGone(_) | Report::HandsOver(_) => {}
             Report::LearnerPromoted(learner) => self.promoted.push(learner),
             Report::Corrupt { .. } => self.corrupt.push(id),
             Report::CorruptionCleared => self.corruption_cleared.push(id),
@@ -519,6 +519,7 @@ impl Cluster {
     }
 }
 
+mod avoided_leadership;
 mod awaited_results;
 mod basics;
 mod check_quorum;
@@ -526,6 +527,7 @@ mod checkpoints;
 mod client;
 mod compactions;
 mod corruption_check;
+mod crash_hints;
 mod divergence;
 mod force_new_cluster;
 mod forwarded_changes;

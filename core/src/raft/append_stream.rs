@@ -11,7 +11,7 @@ use openraft::AnyError;
 use openraft::errors::{NetworkError, RPCError};
 use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult};
 
-use super::flow_control::Window;
+use super::flow_control::{DISTANT, Window};
 use super::log_storage::entry_bytes;
 use super::network::{Reply, Request, mismatched, unreachable_peer};
 use super::outbox::SharedOutbox;
@@ -81,6 +81,20 @@ impl<S> AppendStream<S> {
         }
     }
 
+    /// The window needs round trips to grow, and the first writes would wait for them. So a distant link may always carry
+    /// one request in each [`DISTANT`].
+    fn requests_max(&self) -> usize {
+        let size = self.request_window.size();
+        if self.pending.len() < size {
+            return size;
+        }
+        let round_trip = self.outbox.borrow().link(self.target).round_trip.min();
+        let paced = usize::try_from(round_trip.as_millis() / DISTANT.as_millis());
+        paced
+            .unwrap_or(usize::MAX)
+            .clamp(size, DISTANT_REQUESTS_MAX)
+    }
+
     fn send(&mut self, request: AppendEntriesRequest<TypeConfig>) {
         let (prev, last) = (request.prev_log_id, request.last_log_id());
         let bytes = request.entries.iter().map(entry_bytes).sum();
@@ -141,7 +155,7 @@ where
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Appended>> {
         let this = &mut *self;
-        while !Size::PendingAppends.is_reached(this.pending.len(), this.request_window.size())
+        while !Size::PendingAppends.is_reached(this.pending.len(), this.requests_max())
             && this.bytes < this.byte_window.size()
         {
             let Some(input) = &mut this.input else { break };

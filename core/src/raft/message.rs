@@ -20,6 +20,9 @@ const URGENT_BYTES_MAX: usize = 256 << 10;
 /// A number that no quorum check has, so older releases ignore a confirmation with it.
 pub(crate) const STALL_NOTICE: u64 = 0;
 
+/// Another number that no quorum check has. Release 0.2.0 confirms a check with it as usual, and so accepts every offer.
+pub(crate) const LEADERSHIP_OFFER: u64 = u64::MAX;
+
 /// A request or a reply between members. A reply carries the call number of its request.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct PeerMessage {
@@ -86,6 +89,8 @@ pub(crate) enum Forwarded {
     /// The member that was asked for a read index is not the leader.
     NoReadIndex,
     /// Sent by the leader of this term. Asks whether the receiver has voted in a later term.
+    ///
+    /// With the number [`LEADERSHIP_OFFER`], it is confirmed only if the receiver is also willing to lead.
     LeadershipCheck { term: u64 },
     /// The reply to `LeadershipCheck`: the voter has not voted in a term after this one.
     ///

@@ -8,6 +8,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use openraft::AsyncRuntime;
+use openraft::raft::TransferLeaderRequest;
 use openraft::rt::Instant as _;
 use openraft::type_config::alias::OneshotReceiverOf;
 
@@ -16,7 +17,7 @@ use super::metrics;
 use super::network::{Reply, Request};
 use super::outbox::SharedOutbox;
 use super::runtime::{Instant, Sleep, Stepped};
-use super::types::{Raft, TypeConfig};
+use super::types::{Raft, TypeConfig, Vote};
 
 /// A future for the reply to a request, or for the reason why there is none. Dropping it cancels the call.
 pub(super) struct Call {
@@ -126,6 +127,15 @@ pub(crate) async fn notify_removed(outbox: SharedOutbox, to: u64, timeout: Durat
         }
         Stepped::sleep(timeout).await;
     }
+}
+
+/// Ends this follower's lease of the leader that has `vote`, for the rest of the term.
+///
+/// openraft ends a lease only for a transfer. This one names the leader as its target, so it starts no election.
+pub(crate) async fn end_lease(raft: Raft, vote: Vote) {
+    let request = TransferLeaderRequest::new(vote, vote.leader_id.voted_for, None);
+    // An error means that the member is stopping.
+    let _ = raft.handle_transfer_leader(request).await;
 }
 
 /// Serves a request of a peer.

@@ -10,6 +10,9 @@ pub(super) const BYTES_PER_CHANGE: usize = 512;
 pub struct HubConfig {
     /// The interval between progress notifications. A watcher gets one only if it had no events during the interval.
     pub progress_interval: Duration,
+    /// For this long after a progress request, the stream's watchers with `progress_notify` are told whenever the revision
+    /// advances. etcd has no such window, and zero turns it off.
+    pub progress_window: Duration,
     /// The size in bytes at which responses are fragmented, if the watcher allows it.
     pub fragment_bytes: usize,
     /// The maximum size of one stream's queued responses, in bytes. Beyond it, live events are not queued and their
@@ -26,10 +29,12 @@ pub struct HubConfig {
 }
 
 impl HubConfig {
-    /// A configuration with limits for a server. A step through the history takes a few hundred microseconds at most.
+    /// A configuration with limits for a server, and without a progress window. A step through the history
+    /// takes a few hundred microseconds at most.
     pub fn new(progress_interval: Duration, fragment_bytes: usize) -> Self {
         Self {
             progress_interval,
+            progress_window: Duration::ZERO,
             fragment_bytes,
             stream_bytes_max: 256 << 10,
             hub_bytes_max: 64 << 20,

@@ -1,6 +1,7 @@
 //! Hub: all watchers of one connection thread, and the responses for each stream.
 
 mod dispatch;
+mod progress;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -11,8 +12,8 @@ use slab::Slab;
 use super::catch_up::{self, CatchUp};
 use super::config::HubConfig;
 use super::index::Index;
-use super::intervals::split_mix;
 use super::large_revision::LargeRevisions;
+use super::progress_windows::ProgressWindows;
 use super::response::{Content, Events, Response};
 use super::stream::Stream;
 use super::watcher::{WatchOptions, Watcher, range_of};
@@ -47,6 +48,7 @@ pub struct Hub {
     ready: Vec<StreamKey>,
     /// Streams with progress notifications, ordered by the time of the next one.
     progress: BTreeSet<(Duration, usize)>,
+    windows: ProgressWindows,
     /// Number of watchers created so far.
     serial: u64,
     /// Buffer that is reused for each revision.
@@ -87,6 +89,7 @@ impl Hub {
             tail: view.revision(),
             ready: Vec::new(),
             progress: BTreeSet::new(),
+            windows: ProgressWindows::default(),
             serial: 0,
             found: Vec::new(),
         }
@@ -165,6 +168,7 @@ impl Hub {
             self.remove_from_index(&watcher);
         }
         self.progress.remove(&(closed.progress_at, stream.0));
+        self.windows.close(stream.0);
         self.ready.retain(|ready| *ready != stream);
     }
 
@@ -221,19 +225,6 @@ impl Hub {
         }
     }
 
-    /// Queues a progress notification for the stream, provided that all its watchers are synced and the store has
-    /// reached their start revisions.
-    pub fn request_progress(&mut self, view: &View, stream: StreamKey) {
-        self.advance(view);
-        let open = &self.streams[stream.0];
-        let is_before_start = |watcher: &u32| self.watchers[*watcher as usize].start > self.tail;
-        let any_before_start =
-            open.latest_start > self.tail && open.watchers.values().any(is_before_start);
-        if !open.watchers.is_empty() && open.unsynced == 0 && !any_before_start {
-            self.respond(stream, INVALID_WATCH_ID, Content::Progress);
-        }
-    }
-
     /// Queues the events that `view` adds, for all synced watchers.
     pub fn advance(&mut self, view: &View) {
         if self.watchers.is_empty() {
@@ -262,6 +253,7 @@ impl Hub {
         self.advance(view);
         assert!(self.tail == view.revision(), "the view is the newest one");
         loop {
+            self.send_window_progress(stream);
             if let Some(response) = self.streams[stream.0].take() {
                 return self.prepare(stream, response);
             }
@@ -284,26 +276,6 @@ impl Hub {
             .filter(|ready| streams[ready.0].notified)
     }
 
-    /// When to call [`Hub::handle_timeout`].
-    pub fn poll_timeout(&self) -> Option<Duration> {
-        self.progress.first().map(|(at, _)| *at)
-    }
-
-    /// Sends the progress notifications that are due.
-    pub fn handle_timeout(&mut self, view: &View, now: Duration) {
-        self.advance(view);
-        self.large.step();
-        while let Some(&(at, key)) = self.progress.first()
-            && at <= now
-        {
-            let next = now + self.interval_of(key);
-            self.progress.remove(&(at, key));
-            self.progress.insert((next, key));
-            self.streams[key].progress_at = next;
-            self.send_progress(StreamKey(key));
-        }
-    }
-
     /// See [`WatchStreams::end_slow`](super::WatchStreams::end_slow).
     pub(super) fn end_slow(&mut self, view: &View, now: Duration, patience: Duration) -> usize {
         let streams = self.streams.iter_mut();
@@ -324,26 +296,6 @@ impl Hub {
 
     pub(super) fn is_too_slow(&self, stream: StreamKey) -> bool {
         self.streams[stream.0].is_too_slow
-    }
-
-    fn send_progress(&mut self, stream: StreamKey) {
-        let mut notified_ids = Vec::new();
-        for &watcher in self.streams[stream.0].watchers.values() {
-            let watcher = &mut self.watchers[watcher as usize];
-            if !watcher.options.progress {
-                continue;
-            }
-            let caught_up = !watcher.unsynced && watcher.start <= self.tail;
-            if std::mem::replace(&mut watcher.quiet, true) && caught_up {
-                notified_ids.push(watcher.id);
-            }
-        }
-        for id in notified_ids {
-            // If the reader is behind, another progress notification is useless.
-            if self.streams[stream.0].has_room(self.settings.stream_share(self.streams.len())) {
-                self.respond(stream, id, Content::Progress);
-            }
-        }
     }
 
     /// Adds a new watcher.
@@ -385,8 +337,8 @@ impl Hub {
         open.watchers.insert(id, key);
         open.latest_start = open.latest_start.max(start);
         if options.progress {
-            open.progress_watchers += 1;
-            if open.progress_watchers == 1 {
+            open.progress_watchers.insert(id, key);
+            if open.progress_watchers.len() == 1 {
                 let at = now + self.interval_of(stream.0);
                 self.streams[stream.0].progress_at = at;
                 self.progress.insert((at, stream.0));
@@ -402,8 +354,8 @@ impl Hub {
         open.watchers.remove(&removed.id);
         open.unsynced -= usize::from(removed.unsynced);
         if removed.options.progress {
-            open.progress_watchers -= 1;
-            if open.progress_watchers == 0 {
+            open.progress_watchers.remove(&removed.id);
+            if open.progress_watchers.is_empty() {
                 self.progress.remove(&(open.progress_at, removed.stream.0));
             }
         }
@@ -521,12 +473,6 @@ impl Hub {
             self.streams[stream.0].put_back(rest);
         }
         Next::Response(response)
-    }
-
-    /// The progress interval of a stream. It varies, so that not all streams send at the same time.
-    fn interval_of(&self, stream: usize) -> Duration {
-        let jitter = u32::try_from(split_mix(stream as u64) % 1024).expect("a number below 1,024");
-        self.settings.progress_interval + self.settings.progress_interval / 10 * jitter / 1024
     }
 }
 

@@ -1,6 +1,7 @@
 //! Stream: the queued responses of one watch stream.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::Bound::{Excluded, Unbounded};
 use std::time::Duration;
 
 use super::response::Response;
@@ -15,8 +16,12 @@ pub(super) struct Stream {
     pub(super) watcher_bytes: usize,
     /// Number of unsynced watchers.
     pub(super) unsynced: usize,
-    /// Number of watchers with progress notifications.
-    pub(super) progress_watchers: usize,
+    /// The watchers with progress notifications.
+    pub(super) progress_watchers: BTreeMap<i64, u32>,
+    /// How many of them the progress window has yet to visit, and the id of the last one that it has visited. They take
+    /// turns, so that a slow reader hears of all of them.
+    progress_due: usize,
+    progress_cursor: i64,
     /// The time of the next progress notification. Valid if any watcher requested them.
     pub(super) progress_at: Duration,
     /// An upper bound of the start revisions of all watchers.
@@ -49,7 +54,9 @@ impl Stream {
             compacted_ids: BTreeSet::new(),
             watcher_bytes: 0,
             unsynced: 0,
-            progress_watchers: 0,
+            progress_watchers: BTreeMap::new(),
+            progress_due: 0,
+            progress_cursor: i64::MAX,
             progress_at: Duration::ZERO,
             latest_start: 0,
             notified: false,
@@ -159,6 +166,25 @@ impl Stream {
         self.history
             .iter()
             .map(|(watcher, serial, ..)| (*watcher, *serial))
+    }
+
+    /// Makes all watchers with progress notifications due for one.
+    pub(super) fn set_progress_due(&mut self) {
+        self.progress_due = self.progress_watchers.len();
+    }
+
+    /// The next watcher that is due for a progress notification. `None` while responses are queued, because it would be
+    /// outdated by the time it is read.
+    pub(super) fn next_progress_due(&mut self) -> Option<u32> {
+        if !self.queue.is_empty() {
+            return None;
+        }
+        self.progress_due = self.progress_due.checked_sub(1)?;
+        let all = &self.progress_watchers;
+        let later = all.range((Excluded(self.progress_cursor), Unbounded));
+        let (&id, &watcher) = later.chain(all).next()?;
+        self.progress_cursor = id;
+        Some(watcher)
     }
 
     /// Whether a watch id is in use.

@@ -29,6 +29,9 @@ pub trait ViewSource {
 
     /// Takes the views kept since the last call, oldest first. [`super::ViewQueue`] describes which ones are kept.
     fn take(&self) -> Vec<Arc<Published>>;
+
+    /// Wakes the task that calls [`WatchStreams::turn`], because [`WatchStreams::poll_timeout`] has moved to an earlier time.
+    fn wake(&self);
 }
 
 /// All watch streams of one thread, fed by a [`ViewSource`].
@@ -43,6 +46,8 @@ pub struct WatchStreams<S> {
     /// The tasks that wait for a stream, by stream index.
     wakers: Vec<Option<Waker>>,
     readers: Readers,
+    /// The timeout that the task which calls [`WatchStreams::turn`] knows of.
+    known_timeout: Option<Duration>,
     ended: bool,
 }
 
@@ -98,6 +103,7 @@ impl<S: ViewSource> WatchStreams<S> {
             hub: None,
             wakers: Vec::new(),
             readers: Readers::default(),
+            known_timeout: None,
             ended: false,
         }
     }
@@ -139,13 +145,12 @@ impl<S: ViewSource> WatchStreams<S> {
         let hub = self.hub();
         hub.close(stream);
         if hub.streams() == 0 {
-            self.hub = None;
+            (self.hub, self.known_timeout) = (None, None);
             self.source.want(false);
         }
     }
 
-    /// Creates a watcher, and queues either the confirmation or the error. This may move [`WatchStreams::poll_timeout`]
-    /// to an earlier time.
+    /// Creates a watcher, and queues either the confirmation or the error.
     pub fn create(&mut self, now: Duration, stream: StreamKey, request: &WatchCreateRequest) {
         self.with_newest_published(|hub, published, readers| {
             match readers.authorize(stream, requested_range(request)) {
@@ -165,8 +170,8 @@ impl<S: ViewSource> WatchStreams<S> {
     }
 
     /// Requests a progress notification for a stream.
-    pub fn request_progress(&mut self, stream: StreamKey) {
-        self.with_newest(|hub, view| hub.request_progress(view, stream));
+    pub fn request_progress(&mut self, now: Duration, stream: StreamKey) {
+        self.with_newest(|hub, view| hub.request_progress(view, now, stream));
     }
 
     /// Returns the next response of a stream and the term for its header. If there is none, the task is woken later.
@@ -223,6 +228,8 @@ impl<S: ViewSource> WatchStreams<S> {
     /// Passes new views to the streams and sends due progress notifications.
     pub fn turn(&mut self, now: Duration) {
         if self.hub.is_some() {
+            // The caller asks for the timeout next, so it needs no wake-up.
+            self.known_timeout = Some(Duration::ZERO);
             self.with_newest(|hub, view| hub.handle_timeout(view, now));
         }
     }
@@ -278,6 +285,13 @@ impl<S: ViewSource> WatchStreams<S> {
                 waker.wake();
             }
         }
+        let known = std::mem::replace(&mut self.known_timeout, hub.poll_timeout());
+        if self
+            .known_timeout
+            .is_some_and(|at| known.is_none_or(|it| at < it))
+        {
+            self.source.wake();
+        }
         result
     }
 
@@ -292,7 +306,7 @@ fn is_newer(one: &View, other: &View) -> bool {
 
 #[cfg(test)]
 pub(super) mod tests {
-    use std::cell::{Ref, RefCell};
+    use std::cell::{Cell, Ref, RefCell};
     use std::sync::atomic::{AtomicUsize, Ordering};
     use std::task::Wake;
 
@@ -315,6 +329,7 @@ pub(super) mod tests {
     struct StoreSource {
         newest: RefCell<Arc<Published>>,
         backlog: RefCell<Option<ViewQueue>>,
+        is_woken: Cell<bool>,
     }
 
     impl StoreSource {
@@ -322,6 +337,7 @@ pub(super) mod tests {
             Self {
                 newest: RefCell::new(published(store)),
                 backlog: RefCell::new(None),
+                is_woken: Cell::default(),
             }
         }
 
@@ -346,6 +362,10 @@ pub(super) mod tests {
         fn take(&self) -> Vec<Arc<Published>> {
             let mut backlog = self.backlog.borrow_mut();
             backlog.as_mut().map_or(Vec::new(), ViewQueue::take)
+        }
+
+        fn wake(&self) {
+            self.is_woken.set(true);
         }
     }
 
@@ -413,6 +433,32 @@ pub(super) mod tests {
             streams.poll_next(one, &mut cx),
             Poll::Ready(Err(StreamEnd::Stopped))
         ));
+    }
+
+    #[test]
+    fn a_progress_window_is_served_if_a_stream_took_the_view() {
+        let (mut store, now) = (Store::new(), Duration::ZERO);
+        let settings = HubConfig {
+            progress_window: Duration::from_millis(150),
+            ..HubConfig::new(Duration::from_secs(600), 1 << 20)
+        };
+        let mut streams = WatchStreams::new(StoreSource::new(&store), settings);
+        let stream = streams.open(Caller::Anonymous);
+        let request = WatchCreateRequest {
+            key: b"quiet".to_vec(),
+            progress_notify: true,
+            ..WatchCreateRequest::default()
+        };
+        streams.create(now, stream, &request);
+        assert!(streams.source().is_woken.take());
+        streams.request_progress(now, stream);
+        write(&mut store);
+        streams.source().publish(&store);
+        assert_eq!(read(&mut streams, stream, Waker::noop()), 2);
+        assert!(streams.source().is_woken.take());
+        streams.turn(now);
+        assert_eq!(read(&mut streams, stream, Waker::noop()), 1);
+        assert!(!streams.source().is_woken.take());
     }
 
     #[test]

@@ -29,6 +29,7 @@ struct Scenario {
 
 const SETTINGS: HubConfig = HubConfig {
     progress_interval: Duration::from_secs(600),
+    progress_window: Duration::from_millis(150),
     fragment_bytes: 100,
     stream_bytes_max: 256 << 10,
     hub_bytes_max: usize::MAX,
@@ -93,9 +94,12 @@ impl Scenario {
                 self.hub
                     .cancel(&self.store.view(), self.stream, number(rest));
             }
-            "progress" => self.hub.request_progress(&self.store.view(), self.stream),
-            "wait" => {
-                self.now += Duration::from_secs(number(rest).unsigned_abs());
+            "progress" => self
+                .hub
+                .request_progress(&self.store.view(), self.now, self.stream),
+            "wait" | "ms" => {
+                let unit = if command == "ms" { 1 } else { 1000 };
+                self.now += Duration::from_millis(unit * number(rest).unsigned_abs());
                 self.hub.handle_timeout(&self.store.view(), self.now);
             }
             "read" => self.read(),

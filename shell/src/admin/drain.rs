@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use metastore_core::member::Input;
 use metastore_proto::metastorepb::drain_request::Action;
 use metastore_proto::metastorepb::{DrainRequest, DrainResponse, MemberStatus, RebalanceResponse};
 use metastore_proto::peer::Surplus;
@@ -41,6 +42,12 @@ pub(super) async fn serve(
         Action::End | Action::Get => {}
     }
     let (drain, id) = (clients.drain(), admin.context.ids.member_id);
+    if request.action() != Action::Get {
+        admin
+            .context
+            .member
+            .report(Input::Draining(drain.is_some()));
+    }
     let members = admin.context.published().committed_members.to_vec();
     let own = members.iter().find(|it| it.id == id);
     Ok(DrainResponse {

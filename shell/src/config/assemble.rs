@@ -44,6 +44,7 @@ pub(super) fn assemble(
         strict_reconfig_check: settings.bool("strict-reconfig-check"),
         force_new_cluster: settings.bool("force-new-cluster"),
         auto_promote_learners: settings.bool("auto-promote-learners"),
+        avoid_leadership: settings.bool("avoid-leadership"),
         max_learners: settings.unsigned_32("max-learners"),
         heartbeat_interval,
         election_timeout,
@@ -75,6 +76,7 @@ pub(super) fn assemble(
         pages: pages(settings),
         auto_compaction: auto_compaction(settings, warnings)?,
         watch_progress_notify_interval: progress_interval(settings, warnings),
+        watch_progress_window: settings.duration("watch-progress-window"),
         enable_grpc_gateway: settings.bool("enable-grpc-gateway"),
     };
     complete(config, settings, warnings)

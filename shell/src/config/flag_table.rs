@@ -215,6 +215,7 @@ pub const SECTIONS: &[(&str, &[Flag])] = &[
         flag("memory-mlock", Bool, "false", Inert("memory is not locked; set MemorySwapMax=0 or run without swap"), "Lock the server's memory."),
         flag("max-learners", SIGNED_COUNT, "1", Supported, "Maximum number of learners in the cluster."),
         flag("auto-promote-learners", Bool, "false", Supported, "Promote learners to voters once they have caught up. Not in etcd."),
+        flag("avoid-leadership", Bool, "false", Supported, "Hand the leadership to a member without this flag as soon as one is in sync. Not in etcd."),
     ]),
     ("Cluster", &[
         flag("initial-advertise-peer-urls", AdvertiseUrls, "http://localhost:2380", Supported, "URLs at which other members reach this one."),
@@ -317,6 +318,7 @@ pub const SECTIONS: &[(&str, &[Flag])] = &[
         flag("compaction-batch-limit", SIGNED_COUNT, "0", PACED, "Records compacted in one step; 0 is 1000."),
         flag("compaction-sleep-interval", Duration, "0s", PACED, "Pause between two steps of compaction; 0 is 10ms."),
         flag("watch-progress-notify-interval", Duration, "0s", Supported, "Interval between watch progress notifications; 0 means 10m."),
+        flag("watch-progress-window", Duration, "150ms", Supported, "How long after a progress request a watch stream is told of new revisions; 0 turns that off. Not in etcd."),
         flag("downgrade-check-time", Duration, "5s", Inert("downgrades are not supported"), "Interval of the downgrade check."),
         flag("bootstrap-defrag-threshold-megabytes", COUNT, "0", BBOLT, "Defragment at start if that frees as much; 0 is off."),
         flag("unsafe-no-fsync", Bool, "false", Supported, "Do not call fsync. This is unsafe: a crash can lose acknowledged writes."),

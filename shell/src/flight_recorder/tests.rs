@@ -42,6 +42,7 @@ fn config() -> MemberConfig {
         auto_compaction: Default::default(),
         learners_max: 1,
         auto_promote_learners: false,
+        avoids_leadership: false,
         strict_reconfiguration: true,
         comparison_interval: None,
         limits: Default::default(),

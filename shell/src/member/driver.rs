@@ -461,6 +461,14 @@ fn log_report(report: Report) {
                 "a majority has the same data as this member, so it serves requests again"
             );
         }
+        Report::LeaderGone(id) => tracing::warn!(
+            leader_id = format!("{id:x}"),
+            "the leader has closed its connections and refuses new ones, so this member does not wait for the election timeout"
+        ),
+        Report::HandsOver(id) => tracing::info!(
+            remote_peer_id = format!("{id:x}"),
+            "handing over leadership, because this member has --avoid-leadership"
+        ),
         Report::ValuesRepaired { count } => {
             metrics::VALUES_REPAIRED.inc_by(count);
             tracing::warn!(

@@ -7,6 +7,7 @@
 //! A message that has no connection for half an election timeout is returned to the member thread as undelivered.
 
 mod attempts;
+mod exit_probe;
 
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
@@ -29,6 +30,7 @@ use tokio::sync::{Notify, Semaphore};
 use tokio::task::yield_now;
 use tokio::time::{Instant, sleep, timeout};
 
+use self::exit_probe::Route;
 use super::connectivity::PeerConnectivity;
 use super::dial::{self, AcceptedStream, SharedSendQueue};
 use super::local_task::LocalTask;
@@ -239,13 +241,13 @@ impl SharedPeer {
 
 impl PeerConnection {
     async fn keep(self) {
-        let mut next = None;
+        let (mut next, mut route) = (None, None);
         let mut pause = Duration::ZERO;
         loop {
             let losses = self.peer.losses.get();
             let stream = match next.take() {
                 Some(stream) => stream,
-                None => self.connect(pause).await,
+                None => self.connect(pause, route.take()).await,
             };
             let began = Instant::now();
             let number = self.queue.borrow_mut().connect(began);
@@ -256,6 +258,7 @@ impl PeerConnection {
             if !self.bulk {
                 self.peer.connectivity.connected(self.peer.id);
                 self.report_route(&stream);
+                route = (!stream.is_tunnel).then(|| (stream.url.clone(), stream.address));
             }
             match self.supervise(stream, losses).await {
                 ConnectionEnd::Replaced(stream) => {
@@ -313,10 +316,19 @@ impl PeerConnection {
     }
 
     /// Tries after a pause until there is a connection. Messages that wait too long are returned meanwhile.
-    async fn connect(&self, pause: Duration) -> AcceptedStream {
+    /// `lost` is the route of the urgent connection that has just ended.
+    async fn connect(&self, pause: Duration, lost: Option<Route>) -> AcceptedStream {
         let mut dialing = std::pin::pin!(async {
-            sleep(pause).await;
-            self.dial().await
+            let probing = async {
+                if let Some(route) = lost {
+                    self.probe_exit(route).await;
+                }
+                std::future::pending().await
+            };
+            tokio::select! {
+                stream = async { sleep(pause).await; self.dial().await } => stream,
+                never = probing => never,
+            }
         });
         let message_timeout = self.peer.local.election_timeout / 2;
         loop {

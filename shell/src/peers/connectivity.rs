@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use metastore_core::member::membership_rules::{Contact, HEALTHY_AFTER};
 use parking_lot::Mutex;
 
+use super::inbound_streams::InboundStreams;
 use super::tunnel::WantedTunnels;
 use crate::overload::Distance;
 
@@ -16,6 +17,7 @@ pub(crate) struct PeerConnectivity {
     links: Arc<Mutex<BTreeMap<u64, Link>>>,
     /// The longest round trip to a connected member.
     pub(crate) distance: Distance,
+    pub(super) inbound: InboundStreams,
 }
 
 #[derive(Debug, Default)]

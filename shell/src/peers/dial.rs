@@ -2,6 +2,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::io;
+use std::net::SocketAddr;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
@@ -50,6 +51,8 @@ pub(super) struct AcceptedStream {
     pub(super) gate: GateControl,
     /// Where the receiver was reached.
     pub(super) url: Url,
+    /// The address to which the URL led. A unix socket and a tunnel have none.
+    pub(super) address: Option<SocketAddr>,
     pub(super) is_tunnel: bool,
     /// The id of the receiver's process.
     pub(super) process: u64,
@@ -216,6 +219,7 @@ async fn request_delivery<T: 'static>(
             acks: response.into_body(),
             gate,
             url: url.clone(),
+            address: None,
             is_tunnel: false,
             process,
             round_trip: began.elapsed(),

@@ -18,6 +18,7 @@ use tokio_util::either::Either;
 use super::dns;
 use crate::config::{Endpoint, Url};
 use crate::tls::{self, Tls};
+use crate::transport::panic_hook;
 use crate::transport::socket::{self, MaybeTlsStream, Stream};
 
 /// The head start of one address of a name over the next.
@@ -54,9 +55,18 @@ pub(super) struct Alert(Arc<OnceLock<String>>);
 
 impl Dialer {
     pub(super) async fn connect(&self, url: &Url) -> io::Result<Stream> {
+        self.connect_at(url, url.socket_address()).await
+    }
+
+    /// Connects to `address` in place of the URL's host and port, if there is one.
+    pub(super) async fn connect_at(
+        &self,
+        url: &Url,
+        address: Option<SocketAddr>,
+    ) -> io::Result<Stream> {
         let stream = match &url.endpoint {
             Endpoint::Unix(path) => Either::Right(UnixStream::connect(path).await?),
-            Endpoint::Tcp { host, port } => Either::Left(match url.socket_address() {
+            Endpoint::Tcp { host, port } => Either::Left(match address {
                 Some(address) => self.connect_to_any(&[address]).await?,
                 None => {
                     self.connect_to_any(&dns::resolve(host, *port).await?)
@@ -65,6 +75,7 @@ impl Dialer {
             }),
         };
         socket::set_options(&stream)?;
+        panic_hook::check_running()?;
         Ok(stream)
     }
 

@@ -7,7 +7,7 @@ use std::future::{Future, poll_fn};
 use std::io;
 use std::pin::Pin;
 use std::rc::Rc;
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -20,9 +20,9 @@ use hyper::service::{Service, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use metastore_core::api::response::MemberInfo;
 use metastore_core::peers::frame::{self, FrameDecoder, NextFrame};
-use metastore_proto::peer::{ListMembersResponse, Member, Receipt};
+use metastore_proto::peer::{ListMembersResponse, Member};
 use tokio::sync::mpsc::UnboundedReceiver;
-use tokio::time::{Instant, Sleep, sleep};
+use tokio::time::{Instant, sleep};
 use tokio_util::either::Either;
 use tonic::Status;
 
@@ -30,7 +30,8 @@ use super::dial::{DELIVER, WINDOW_BYTES};
 use super::discovery::{LIST_MEMBERS, MEMBERS_UNKNOWN};
 use super::handshake::{Handshake, write_process};
 use super::inbound_limit::{InboundConnections, InboundPermit};
-use super::local_task::{LocalExecutor, LocalTask};
+use super::local_task::LocalExecutor;
+use super::receipts::{AckStream, SharedProgress};
 use super::tunnel::OpenedTunnel;
 use super::unary::frame_status;
 use super::{LocalMember, PeerTransport};
@@ -54,12 +55,6 @@ const KEEPALIVE: Duration = Duration::from_secs(10);
 
 /// The pause in reading while the member thread has too many messages.
 const FULL_QUEUE_PAUSE: Duration = Duration::from_millis(5);
-
-/// The longest time that an acknowledgement waits for further frames. The sender may ask for less.
-const ACK_DELAY_MAX: Duration = Duration::from_millis(100);
-
-/// This many bytes are acknowledged at once. They are an eighth of what a sender may have in flight.
-const ACK_BYTES: usize = 1 << 20;
 
 /// Accepts connections for as long as the thread runs, with at most `inbound_max` open at a time.
 pub(super) async fn accept(
@@ -326,28 +321,25 @@ fn deliver(
     let mut handshake = transport.check_handshake(request.headers())?;
     let (from, directory) = (handshake.from, handshake.directory);
     let known = std::mem::take(&mut handshake.known);
-    let delay_max = ACK_DELAY_MAX.min(Duration::from_millis(handshake.ack_delay_ms));
+    let ack_delay = Duration::from_millis(handshake.ack_delay_ms);
     transport.note_sender(from, &handshake.peer_urls);
     let calls = &transport.calls;
     if calls.has_too_many_messages() || calls.send_handshake((from, directory), known).is_err() {
         return Err(Status::unavailable("this member is busy or stopping"));
     }
     let received = SharedProgress::default();
+    let counted = transport.connectivity.inbound.open(from);
     let receiving = receive(
         request.into_body(),
         handshake,
         Rc::clone(shared),
         Rc::clone(&received),
     );
-    Ok(PeerResponse::Acks(AckStream {
-        from,
-        received,
-        transport: Rc::clone(shared),
-        delay: None,
-        acknowledged_at: None,
-        delay_max,
-        _receiving: LocalTask::spawn(receiving),
-    }))
+    let receiving = receiving.map(|()| drop(counted));
+    drop(transport);
+    Ok(PeerResponse::Acks(AckStream::new(
+        from, ack_delay, received, shared, receiving,
+    )))
 }
 
 /// Lists the members. A member that has just started does not know them before it has read its log. Until then this is
@@ -394,9 +386,9 @@ async fn receive(
             "cannot read the message stream of a member"
         );
     }
-    let mut progress = received.borrow_mut();
-    progress.ended = Some(error.unwrap_or_else(|| Status::ok("")));
-    progress.wake();
+    received
+        .borrow_mut()
+        .end(error.unwrap_or_else(|| Status::ok("")));
 }
 
 async fn receive_messages(
@@ -449,35 +441,9 @@ async fn receive_messages(
         if bytes > 0 && transport.borrow().is_member(from) {
             received_bytes.inc_by(bytes as u64);
         }
-        let mut progress = received.borrow_mut();
-        progress.frames += frames;
-        progress
-            .unacknowledged
-            .get_or_insert_with(|| (Instant::now(), 0))
-            .1 += data.len();
-        progress.wake();
+        received.borrow_mut().add(frames, data.len());
     }
     Ok(())
-}
-
-/// How much of a stream was received, for the acknowledgements.
-#[derive(Default)]
-struct Progress {
-    frames: u64,
-    /// When the first bytes since the last acknowledgement arrived, and how many there are.
-    unacknowledged: Option<(Instant, usize)>,
-    ended: Option<Status>,
-    waker: Option<Waker>,
-}
-
-type SharedProgress = Rc<RefCell<Progress>>;
-
-impl Progress {
-    fn wake(&mut self) {
-        if let Some(waker) = self.waker.take() {
-            waker.wake();
-        }
-    }
 }
 
 /// The body of a response.
@@ -488,63 +454,6 @@ pub(super) enum PeerResponse {
     Single(Option<Bytes>),
     /// Acknowledgements for as long as messages come.
     Acks(AckStream),
-}
-
-/// Acknowledges received frames to their sender.
-pub(super) struct AckStream {
-    /// The id that the sender gave.
-    from: u64,
-    received: SharedProgress,
-    transport: Rc<RefCell<PeerTransport>>,
-    delay: Option<Pin<Box<Sleep>>>,
-    acknowledged_at: Option<Instant>,
-    delay_max: Duration,
-    _receiving: LocalTask,
-}
-
-impl AckStream {
-    fn poll_ack(&mut self, cx: &mut Context<'_>) -> Poll<Option<Frame<Bytes>>> {
-        let mut progress = self.received.borrow_mut();
-        if let Some(status) = progress.ended.take() {
-            let mut trailers = HeaderMap::new();
-            // A text that does not fit into a header is left out.
-            let _ = status.add_header(&mut trailers);
-            return Poll::Ready(Some(Frame::trailers(trailers)));
-        }
-        progress.waker = Some(cx.waker().clone());
-        let Some((since, bytes)) = progress.unacknowledged else {
-            return Poll::Pending;
-        };
-        let (now, delay) = (Instant::now(), self.delay_max);
-        // An acknowledgement that leaves when a frame arrives needs no wake-up of its own. The timer is for the last frames.
-        let is_early = bytes < ACK_BYTES
-            && self
-                .acknowledged_at
-                .is_some_and(|at| now - at < delay * 3 / 4);
-        if is_early
-            && self
-                .delay
-                .get_or_insert_with(|| Box::pin(sleep(delay)))
-                .poll_unpin(cx)
-                .is_pending()
-        {
-            return Poll::Pending;
-        }
-        (self.delay, self.acknowledged_at, progress.unacknowledged) = (None, Some(now), None);
-        let wants_tunnel = self
-            .transport
-            .borrow()
-            .peers
-            .get(&self.from)
-            .is_some_and(|it| it.wanted_tunnels().is_any_wanted());
-        let messages = progress.frames;
-        let delay_micros = u64::try_from((now - since).as_micros()).unwrap_or(u64::MAX);
-        Poll::Ready(Some(Frame::data(frame::encode(&Receipt {
-            messages,
-            delay_micros,
-            wants_tunnel,
-        }))))
-    }
 }
 
 impl Body for PeerResponse {

@@ -9,6 +9,7 @@ use std::time::Instant;
 use super::*;
 use crate::member::queue::{self, CallReceiver, ProposalMode};
 
+mod exits;
 mod real_networks;
 
 const ELECTION_TIMEOUT: Duration = Duration::from_millis(1000);
@@ -27,6 +28,8 @@ struct TestMember {
     calls: CallReceiver,
     received: Vec<PeerMessage>,
     undelivered: Vec<PeerMessage>,
+    /// The peers that seem to have exited.
+    gone: Vec<u64>,
 }
 
 fn member(id: u64, address: SocketAddr) -> MemberInfo {
@@ -87,6 +90,7 @@ impl TestMember {
             calls,
             received: Vec::new(),
             undelivered: Vec::new(),
+            gone: Vec::new(),
         }
     }
 
@@ -114,7 +118,12 @@ impl TestMember {
                     MemberCall::Undelivered(messages) => {
                         self.undelivered.extend(messages.into_iter().map(|it| it.0))
                     }
-                    MemberCall::Handshake { .. } | MemberCall::Disk(_) => {}
+                    MemberCall::Handshake { .. } => {}
+                    MemberCall::Disk(input) => {
+                        if let metastore_core::member::Input::PeerGone(id) = *input {
+                            self.gone.push(id);
+                        }
+                    }
                     _ => panic!("there are no other calls"),
                 }
             }

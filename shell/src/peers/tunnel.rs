@@ -16,7 +16,7 @@ use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, BufReader, copy_buf, split};
 use tokio::net::UnixStream;
-use tokio::sync::{OwnedSemaphorePermit, oneshot};
+use tokio::sync::{Notify, OwnedSemaphorePermit, oneshot};
 use tokio::task::spawn_local;
 use tokio_util::either::Either;
 
@@ -34,28 +34,37 @@ pub(super) type OpenedTunnel = (Stream, OwnedSemaphorePermit);
 
 /// The connections to one peer that are waiting for a tunnel. Clones share them.
 #[derive(Clone, Debug, Default)]
-pub(super) struct WantedTunnels(Arc<Mutex<Vec<oneshot::Sender<Stream>>>>);
+pub(super) struct WantedTunnels {
+    waiting: Arc<Mutex<Vec<oneshot::Sender<Stream>>>>,
+    asked: Arc<Notify>,
+}
 
 impl WantedTunnels {
     /// Asks for a tunnel, until the peer has opened one or the future is dropped.
     pub(super) async fn next(&self) -> Stream {
         loop {
             let (sender, opened) = oneshot::channel();
-            self.0.lock().retain(|it| !it.is_closed());
-            self.0.lock().push(sender);
+            self.waiting.lock().retain(|it| !it.is_closed());
+            self.waiting.lock().push(sender);
+            self.asked.notify_waiters();
             if let Ok(stream) = opened.await {
                 return stream;
             }
         }
     }
 
+    /// Returns when the next tunnel is asked for.
+    pub(super) async fn asked(&self) {
+        self.asked.notified().await;
+    }
+
     pub(super) fn is_any_wanted(&self) -> bool {
-        self.0.lock().iter().any(|it| !it.is_closed())
+        self.waiting.lock().iter().any(|it| !it.is_closed())
     }
 
     /// Accepts a CONNECT request whose handshake was checked. Returns false if no tunnel is wanted.
     pub(super) fn accept(&self, upgrade: OnUpgrade) -> bool {
-        let mut waiting = self.0.lock();
+        let mut waiting = self.waiting.lock();
         let Some(sender) = std::iter::from_fn(|| waiting.pop()).find(|it| !it.is_closed()) else {
             return false;
         };

@@ -73,6 +73,10 @@ pub(super) struct Connections {
 /// Accepted connections that may wait for their thread.
 const ACCEPTED_MAX: usize = 1024;
 
+/// A task that the member thread has woken runs after at most this many others. With tokio's default of 31, the response to
+/// a write waits for that many slices of busy watch streams.
+const TASKS_PER_WAKEUP: u32 = 4;
+
 impl Connections {
     /// Starts one thread for each of the queues. The first thread also accepts connections, for all threads.
     pub(super) fn start(
@@ -160,7 +164,10 @@ struct Accepting {
 
 impl ConnectionThread {
     fn spawn(self, accepting: Option<Accepting>) -> io::Result<JoinHandle<()>> {
-        let runtime = Builder::new_current_thread().enable_all().build()?;
+        let runtime = Builder::new_current_thread()
+            .enable_all()
+            .global_queue_interval(TASKS_PER_WAKEUP)
+            .build()?;
         thread::Builder::new()
             .name(format!("conn-{}", self.index))
             .spawn(move || self.run(&runtime, accepting))

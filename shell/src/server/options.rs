@@ -82,6 +82,7 @@ pub(super) fn member_settings(config: &Config, bootstrap: &Bootstrap) -> MemberC
         },
         learners_max: config.max_learners as usize,
         auto_promote_learners: config.auto_promote_learners,
+        avoids_leadership: config.avoid_leadership,
         strict_reconfiguration: config.strict_reconfig_check,
         comparison_interval: Some(COMPARISON_INTERVAL),
         limits: MemberLimits::default(),
@@ -201,10 +202,13 @@ pub(super) fn load_limits(config: &Config, memory: MemoryBudget) -> LoadLimits {
 fn watch_settings(config: &Config) -> HubConfig {
     let message_max = message_max(config.max_request_bytes.into());
     let events_max = message_max - WATCH_ENVELOPE_BYTES_MAX;
-    HubConfig::new(
-        config.watch_progress_notify_interval,
-        usize::try_from(events_max).unwrap_or(usize::MAX),
-    )
+    HubConfig {
+        progress_window: config.watch_progress_window,
+        ..HubConfig::new(
+            config.watch_progress_notify_interval,
+            usize::try_from(events_max).unwrap_or(usize::MAX),
+        )
+    }
 }
 
 /// The number of connection threads. It is half of the CPUs, because connections take about as much CPU time as

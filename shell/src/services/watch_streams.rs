@@ -57,6 +57,10 @@ impl ViewSource for ThreadViews {
     fn take(&self) -> Vec<Arc<Published>> {
         self.feed.take()
     }
+
+    fn wake(&self) {
+        self.feed.wake();
+    }
 }
 
 /// A watch stream of this thread; dropping it closes the stream.
@@ -227,14 +231,7 @@ impl WatchStream {
     }
 
     pub(crate) fn create(&self, request: &WatchCreateRequest) {
-        with_watches(|watches| {
-            let now = watches.origin.elapsed();
-            watches.streams.create(now, self.key, request);
-            if request.progress_notify {
-                // The next timeout may be an earlier one now.
-                watches.streams.source().feed.wake();
-            }
-        });
+        with_watches(|it| it.streams.create(it.origin.elapsed(), self.key, request));
     }
 
     pub(crate) fn reject(&self, reason: &'static str) {
@@ -250,7 +247,7 @@ impl WatchStream {
     }
 
     pub(crate) fn request_progress(&self) {
-        with_watches(|watches| watches.streams.request_progress(self.key));
+        with_watches(|it| it.streams.request_progress(it.origin.elapsed(), self.key));
     }
 
     /// The next response, with the raft term for its header.

@@ -154,7 +154,7 @@ pub(crate) struct Transcript {
     responses_so_far: u64,
     /// The newest revision with an event.
     delivered: i64,
-    /// The newest revision of a progress response.
+    /// The newest revision in the answer to a progress request.
     pub(crate) progress: i64,
     pub(crate) progress_is_requested: bool,
 }
@@ -276,7 +276,6 @@ impl Transcript {
     }
 
     fn take_progress(&mut self, id: i64, header: ResponseHeader) -> Result<(), String> {
-        self.progress = self.progress.max(header.revision);
         let all_of_stream = id == ALL_WATCHERS;
         let mut about = self
             .by_id
@@ -307,6 +306,7 @@ impl Transcript {
             }
         }
         if all_of_stream {
+            self.progress = self.progress.max(header.revision);
             return Ok(());
         }
         let watcher = self.by_id_mut(id).ok_or("progress of no watcher")?;

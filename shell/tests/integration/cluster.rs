@@ -4,6 +4,7 @@ mod bootstrap;
 mod drop_out;
 mod full_disk;
 pub(crate) mod hung_disk;
+mod leadership;
 mod lost_disk;
 mod managed;
 mod member_folder;

@@ -40,7 +40,8 @@ pub fn check_compacted(view: &View, compacted: i64) -> Result<(), Failure> {
 }
 
 /// Checks that a watcher gets at most one periodic progress notification per `interval`, and none in an interval in
-/// which it had an event.
+/// which it had an event. In the window after a progress request, it may also get one for each new revision. Returns the
+/// number of those.
 ///
 /// A client may read a response long after it was created, so the intervals count from the earliest time at which the
 /// response can have been created.
@@ -53,27 +54,34 @@ pub fn check_progress(
     notes: &Notes,
     history: &RevisionHistory,
     interval: Duration,
-) -> Result<(), Failure> {
+) -> Result<u64, Failure> {
+    let mut in_windows = 0;
     // The watch checker reports a stream that cannot be split.
     let watchers = guarantees::positions_by_watcher(responses).unwrap_or_default();
     for (places, created) in watchers.iter().zip(&notes.creation_times) {
-        let mut earliest = *created;
-        for (response, time) in places.iter().map(|at| (&responses[*at], notes.times[*at])) {
+        let (mut earliest, mut notified) = (*created, 0);
+        for at in places {
+            let (response, time) = (&responses[*at], notes.times[*at]);
             if let Some(kv) = response.events.last().and_then(|it| it.kv.as_ref()) {
                 let written = history.revision(kv.mod_revision).map(|it| it.shown_at);
                 earliest = earliest.max(written.unwrap_or_default().max(*created) + interval);
             } else if is_progress(response) && response.watch_id != NO_WATCH_ID {
+                let revision = response.header.map_or(0, |it| it.revision);
+                if notes.in_progress_window.contains(at) && revision > notified {
+                    (notified, in_windows) = (revision, in_windows + 1);
+                    continue;
+                }
                 if time < earliest {
-                    return wrong(format!(
+                    wrong(format!(
                         "client {client} on m{member}: watcher {} gets periodic progress at {time:.3?}, and none is due before {earliest:.3?}",
                         response.watch_id
-                    ));
+                    ))?;
                 }
                 earliest += interval;
             }
         }
     }
-    Ok(())
+    Ok(in_windows)
 }
 
 /// The activity of a cluster during a period without requests, faults or leader changes.

@@ -1,5 +1,6 @@
 //! Checks the guarantees of etcd's watch API for every watcher on every member.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use metastore_model::watch::guarantees::{self, History, NO_WATCH_ID, Silence, Watched};
@@ -77,6 +78,8 @@ pub struct Notes {
     /// The number of responses that had arrived when the client sent its final progress request to the quiescent
     /// cluster.
     pub final_progress_request: Option<usize>,
+    /// The positions of the responses that may belong to the window after a progress request.
+    pub in_progress_window: BTreeSet<usize>,
     /// The fault-free period at the end of the run.
     pub quiet_period: Option<QuietPeriod>,
 }

@@ -176,6 +176,7 @@ impl Machines<'_> {
             election_timeout: ELECTION_TIMEOUT,
             auto_compaction: AutoCompaction::Off,
             auto_promote_learners: false,
+            avoids_leadership: false,
             comparison_interval: Some(Duration::from_secs(60)),
             limits: MemberLimits::default(),
             ..self.outer.settings(owner.member_id, 1, seed, false)

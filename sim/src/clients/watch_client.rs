@@ -16,7 +16,7 @@ use metastore_proto::etcdserverpb::{ResponseHeader, WatchCreateRequest, WatchRes
 use prost::Message as _;
 
 use crate::clients::client::Client;
-use crate::cluster::watch_streams::{DELAY_MAX, PROGRESS_MAX};
+use crate::cluster::watch_streams::{DELAY_MAX, PROGRESS_MAX, PROGRESS_WINDOW};
 use crate::cluster::{Cluster, Process, bump};
 use crate::runner::sometimes::Situation;
 use crate::runner::trace::now;
@@ -35,6 +35,8 @@ pub(crate) struct WatchClient {
     wake_flag: Arc<WakeFlag>,
     /// The number of watchers that were requested so far.
     requested: usize,
+    /// The end of the progress window on the member's clock, until the stream has been drained after it.
+    window_until: Option<Duration>,
     /// All responses, in order.
     pub(crate) responses: Vec<WatchResponse>,
     pub(crate) notes: Notes,
@@ -86,6 +88,7 @@ impl WatchClient {
             stream: process.watch_streams.open(),
             wake_flag,
             requested: 0,
+            window_until: None,
             responses: Vec::new(),
             notes: Notes::default(),
         }
@@ -103,10 +106,6 @@ impl WatchClient {
         sentences::watches(&self.cluster.trace, (self.client, self.process.id), create);
         self.requested += 1;
         self.notes.creation_times.push(now());
-        if create.progress_notify {
-            // The next progress may be due earlier now.
-            self.process.views.push(());
-        }
         shown
     }
 
@@ -119,7 +118,9 @@ impl WatchClient {
     /// Requests the progress of the stream.
     pub(crate) fn request_progress(&mut self) {
         self.record_request(RequestKind::Progress);
-        self.process.watch_streams.request_progress(self.stream);
+        let at = self.process.clock.at(now());
+        self.window_until = Some(at + PROGRESS_WINDOW);
+        self.process.watch_streams.request_progress(at, self.stream);
     }
 
     /// Closes the stream. Its process may have ended.
@@ -205,6 +206,8 @@ impl WatchClient {
         } else if !self.wake_flag.woken.load(Ordering::Relaxed) {
             // The stream is drained, so everything published has been sent.
             self.silent(self.shown());
+            self.window_until
+                .take_if(|until| *until <= self.process.clock.at(now()));
         }
         heard.map_ok(|(response, _)| response)
     }
@@ -255,6 +258,9 @@ impl WatchClient {
         self.cluster
             .sometimes
             .saw_if(is_shared, Situation::FragmentOnSharedStream);
+        if self.window_until.is_some() {
+            self.notes.in_progress_window.insert(self.responses.len());
+        }
         self.responses.push(response);
         self.notes.times.push(now());
         let compact_revision = self.process.published.borrow().view.compact_revision();

@@ -272,6 +272,11 @@ fn note_report(cluster: &Rc<Cluster>, process: &Rc<Process>, report: &Report) {
         Report::SnapshotWithheld { target, .. } => cluster.withheld_snapshot(process, target),
         Report::Corrupt { by_majority, .. } => cluster.declared_corrupt(process, by_majority),
         Report::CorruptionCleared => cluster.declared_sound(process),
+        Report::LeaderGone(leader) => cluster.sometimes.saw(match cluster.process(leader) {
+            Some(_) => Situation::FalseCrashHint,
+            None => Situation::CrashHint,
+        }),
+        Report::HandsOver(_) => cluster.sometimes.saw(Situation::LeadershipAvoided),
         Report::ValuesRepaired { .. } => cluster.sometimes.saw(Situation::ValuesRepaired),
         Report::AwaitsValue { .. } => cluster.sometimes.saw(Situation::AwaitedValue),
         Report::LearnerPromoted(_) => cluster.sometimes.saw(Situation::AutoPromoted),
@@ -364,9 +369,7 @@ fn publish(cluster: &Cluster, process: &Process, member: &Member, published: Arc
     if published.applied.is_multiple_of(VALIDATE_EVERY) {
         member.validate();
     }
-    if process.published.show(published) {
-        process.views.push(());
-    }
+    process.published.show(published);
 }
 
 /// Shows the checkers what a member knows of the membership, if that has changed.

@@ -52,6 +52,11 @@ impl Handshakes {
         }
     }
 
+    /// Makes the next message from `from` to `to` follow a new handshake.
+    pub(crate) fn forget(&self, from: u64, to: u64) {
+        self.done.borrow_mut().remove(&(to, from));
+    }
+
     /// Adds a message to the inputs of its receiver, after a handshake if it needs one.
     pub(super) fn receive(
         &self,

@@ -13,6 +13,7 @@ use super::driver::Call;
 use super::nodes::NodeState;
 use super::{Cluster, Process, bump, storage};
 use crate::faults::coincidences::{self, Trigger};
+use crate::faults::crash_hints;
 use crate::runner::sometimes::Situation;
 use crate::runner::{coverage, panics};
 use crate::story::event::Kind;
@@ -179,6 +180,7 @@ impl Cluster {
             format_args!("m{id} crashes {at}: {what}"),
         );
         self.end_process(id);
+        crash_hints::crashed(self, id);
         self.start_after(id, down);
     }
 
@@ -316,7 +318,6 @@ impl Cluster {
         process.log.push(storage::LogOp::Nothing);
         process.checkpoints.push(None);
         process.watch_streams.end();
-        process.views.push(());
     }
 
     fn start_after(self: &Rc<Self>, id: u64, down: Duration) {

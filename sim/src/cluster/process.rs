@@ -103,8 +103,6 @@ pub(crate) struct Process {
     pub(crate) recording: RefCell<Recording>,
     /// The newest round of its survey, until its machine makes the calls.
     pub(crate) survey_round: RefCell<Option<SurveyRound>>,
-    /// Wakes the task of the watch streams.
-    pub(crate) views: Channel<()>,
 }
 
 /// The flags of a member in the state `auto`, and the cluster that its identity records.
@@ -235,7 +233,6 @@ impl Cluster {
             stopping: Cell::default(),
             last_log_index: Cell::default(),
             replay_end: Cell::new(replays),
-            views: Channel::new(),
             recording: RefCell::new(recording),
             survey_round: RefCell::default(),
         });
@@ -259,6 +256,9 @@ impl Cluster {
             },
             directory_id: self.disk(id).borrow().directory_id(),
             values: self.disk(id).borrow().values,
+            // The drills of the final phase expect a leader to stay, and all members restart before them.
+            avoids_leadership: self.faults_enabled.get()
+                && Rng::new(seed, "leadership").permille(self.world.avoider_permille),
             ..self.settings(id, incarnation, seed, bootstraps)
         };
         if let Some(start) = self.managed.borrow().get(&id) {
@@ -336,6 +336,7 @@ impl Cluster {
             },
             learners_max: 1,
             auto_promote_learners: self.world.auto_promote_learners > 0,
+            avoids_leadership: false,
             strict_reconfiguration: true,
             comparison_interval: Some(COMPARISON_INTERVAL),
             limits: self.world.limits(),

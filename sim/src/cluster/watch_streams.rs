@@ -16,6 +16,7 @@ use metastore_core::watch::{
 };
 use metastore_proto::etcdserverpb::WatchCreateRequest;
 
+use crate::cluster::channel::Channel;
 use crate::cluster::{Cluster, Process};
 use crate::runner::rng::Rng;
 use crate::runner::trace::now;
@@ -31,6 +32,8 @@ struct Shown {
     newest: RefCell<Arc<Published>>,
     /// The queue of views. There is one while watchers need it.
     backlog: RefCell<Option<ViewQueue>>,
+    /// Wakes the task of the watch streams.
+    wakeups: Channel<()>,
 }
 
 impl PublishedViews {
@@ -39,15 +42,17 @@ impl PublishedViews {
         Self(Rc::new(Shown {
             newest: RefCell::new(published),
             backlog: RefCell::default(),
+            wakeups: Channel::new(),
         }))
     }
 
-    /// Publishes a view. Returns whether watchers need it.
-    pub(crate) fn show(&self, published: Arc<Published>) -> bool {
+    /// Publishes a view.
+    pub(crate) fn show(&self, published: Arc<Published>) {
         *self.0.newest.borrow_mut() = Arc::clone(&published);
-        let mut backlog = self.0.backlog.borrow_mut();
-        let wanted = backlog.as_mut().map(|backlog| backlog.put(&published));
-        wanted.is_some()
+        if let Some(backlog) = &mut *self.0.backlog.borrow_mut() {
+            backlog.put(&published);
+            self.wake();
+        }
     }
 
     /// The newest view.
@@ -68,6 +73,10 @@ impl ViewSource for PublishedViews {
     fn take(&self) -> Vec<Arc<Published>> {
         let mut backlog = self.0.backlog.borrow_mut();
         backlog.as_mut().map_or(Vec::new(), ViewQueue::take)
+    }
+
+    fn wake(&self) {
+        self.0.wakeups.push(());
     }
 }
 
@@ -109,8 +118,8 @@ impl WatchStreams {
     }
 
     /// Requests the progress of a stream.
-    pub(crate) fn request_progress(&self, stream: StreamKey) {
-        self.0.borrow_mut().request_progress(stream);
+    pub(crate) fn request_progress(&self, now: Duration, stream: StreamKey) {
+        self.0.borrow_mut().request_progress(now, stream);
     }
 
     /// The next response of a stream, with the term for its header.
@@ -146,7 +155,7 @@ impl WatchStreams {
         self.0.borrow().waiting_bytes(stream) >= STREAM_BYTES_MAX
     }
 
-    /// When periodic progress is due.
+    /// When progress notifications are due.
     pub(crate) fn poll_timeout(&self) -> Option<Duration> {
         self.0.borrow().poll_timeout()
     }
@@ -159,6 +168,7 @@ impl WatchStreams {
     /// Closes all streams when the process exits.
     pub(crate) fn end(&self) {
         self.0.borrow_mut().end();
+        self.0.borrow().source().wake();
     }
 }
 
@@ -171,13 +181,13 @@ pub(crate) async fn run(cluster: Rc<Cluster>, process: Rc<Process>, mut rng: Rng
             .watch_streams
             .poll_timeout()
             .map(|at| process.clock.when(at));
-        process.views.recv_until(deadline).await;
+        process.published.0.wakeups.recv_until(deadline).await;
         sleep(Duration::from_millis(rng.between(1, delay_ms_max))).await;
         cluster.wait_while_paused(&process).await;
         if !process.alive.get() {
             return;
         }
-        process.views.take_all();
+        process.published.0.wakeups.take_all();
         let _activity = panics::enter(&cluster, process.id, "passes views to its watchers");
         process.watch_streams.turn(process.clock.at(now()));
     }
@@ -189,6 +199,7 @@ fn settings(world: &World) -> HubConfig {
     let events = constants::draw(world.constants_seed, "events per revision", [1, 2, 4]);
     HubConfig {
         progress_interval: PROGRESS_INTERVAL,
+        progress_window: PROGRESS_WINDOW,
         fragment_bytes: world.fragment_bytes,
         stream_bytes_max: STREAM_BYTES_MAX,
         hub_bytes_max: 2 * STREAM_BYTES_MAX,
@@ -199,6 +210,8 @@ fn settings(world: &World) -> HubConfig {
 
 /// The buffer of one stream.
 const STREAM_BYTES_MAX: usize = 8192;
+/// It is longer than a server's, because simulated clients write and request progress less often.
+pub(crate) const PROGRESS_WINDOW: Duration = Duration::from_millis(600);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 /// The shortest progress interval in virtual time, which occurs on a clock that runs 10% fast.
 pub(crate) const PROGRESS_MIN: Duration =

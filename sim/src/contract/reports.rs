@@ -114,6 +114,10 @@ impl Monitor for Reports {
                 step.config.auto_promote_learners && member(*id).is_none_or(|it| !it.is_learner),
                 "it reports a promotion of m{id} that it has not made"
             ),
+            Output::Report(Report::HandsOver(id)) => ensure!(
+                step.config.avoids_leadership,
+                "it hands over to m{id} although it does not avoid leadership"
+            ),
             Output::Report(Report::Corrupt { by_majority, .. }) => {
                 let before = self.corruption.replace(*by_majority);
                 ensure!(

@@ -129,7 +129,7 @@ impl Monitor for WalStall {
                     is_vote,
                 });
             }
-            Output::Report(Report::AwaitsValue { .. }) => {
+            Output::Report(Report::AwaitsValue { .. } | Report::HandsOver(_)) => {
                 self.may_hand_over_until = self
                     .may_hand_over_until
                     .max(step.now + step.config.request_timeout)

@@ -21,6 +21,7 @@ use metastore_core::api::response::ClientResponse;
 
 use super::majority::voters;
 use crate::cluster::Cluster;
+use crate::faults::crash_hints;
 use crate::reference::describe_request;
 use crate::reference::difference::{brief, same};
 use crate::runner::rng::Rng;
@@ -49,6 +50,7 @@ pub(crate) async fn succeed(cluster: &Rc<Cluster>) -> Result<(), Failure> {
         update_through_every_member(cluster).await?;
         store::count_down_leases(cluster).await?;
         store::repeat_lock_call(cluster, &mut rng).await?;
+        replace_crashed_leader(cluster).await?;
         maintain_with_voters_down(cluster, &mut rng).await
     };
     drills.await.map_err(|why| Failure::new("drills", why))?;
@@ -84,6 +86,25 @@ async fn update_through_every_member(cluster: &Rc<Cluster>) -> Result<(), String
         }
     }
     Ok(())
+}
+
+/// With hints of the leader's crash, a write at a follower waits for no election timeout.
+async fn replace_crashed_leader(cluster: &Rc<Cluster>) -> Result<(), String> {
+    let (old, mut others) = (leader(cluster)?, voters(cluster));
+    others.retain(|id| *id != old);
+    if others.len() < 2 || cluster.world.crash_hint_permille == 0 {
+        return Ok(());
+    }
+    agreement(cluster).await.map_err(|it| it.details)?;
+    cluster.power_off(old);
+    // A server gives the hint after the last message.
+    sleep(RESPONSE_MAX / 10).await;
+    others
+        .iter()
+        .for_each(|id| crash_hints::tell(cluster, *id, old));
+    served(cluster, others[0], put(b"drill")).await?;
+    cluster.start(old);
+    agreement(cluster).await.map(drop).map_err(|it| it.details)
 }
 
 /// The leader refuses exactly the changes that would cost the quorum, and hands over only to a voter that runs.

@@ -29,7 +29,7 @@ macro_rules! number {
 }
 
 /// All parameters. Those whose reduction simplifies a run most come first.
-pub(crate) const ALL: [Parameter; 58] = [
+pub(crate) const ALL: [Parameter; 61] = [
     Parameter {
         name: "fault_phase",
         min: Some(500),
@@ -50,6 +50,9 @@ pub(crate) const ALL: [Parameter; 58] = [
     number!(key_clients, Some(0)),
     number!(crash_permille, Some(0)),
     number!(start_crash_permille, Some(0)),
+    number!(crash_hint_permille, Some(0)),
+    number!(false_hint_ms, Some(0)),
+    number!(avoider_permille, Some(0)),
     number!(loss_permille, Some(0)),
     Parameter {
         name: "silent_loss",

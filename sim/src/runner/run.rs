@@ -275,12 +275,12 @@ fn check_watches(cluster: &Cluster) -> Result<(), Failure> {
     let shared = streams
         .iter()
         .map(|it| ((it.client, it.member), &it.responses, &it.notes));
+    let some = &cluster.sometimes;
     for (ends, responses, notes) in single.chain(shared) {
-        waste::check_progress(ends, responses, notes, history, PROGRESS_MIN)?;
+        let prompt = waste::check_progress(ends, responses, notes, history, PROGRESS_MIN)?;
+        some.saw_times(Situation::ProgressInWindow, prompt);
         let ordered = stream_order::check(ends, responses, notes, history)?;
-        cluster
-            .sometimes
-            .saw_times(Situation::OrderedAcrossWatchers, ordered);
+        some.saw_times(Situation::OrderedAcrossWatchers, ordered);
     }
     Ok(())
 }

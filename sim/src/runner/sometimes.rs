@@ -185,6 +185,10 @@ situations! {
     RequestNumberDropped = "the oldest number of a forwarded request was dropped",
     TxnRolledBack = "a transaction was rolled back because it cost too much",
     LedTermDropped = "a leader forgot the oldest term that it had led",
+    CrashHint = "a follower campaigned early because its leader had exited",
+    FalseCrashHint = "a follower campaigned early although its leader was running",
+    LeadershipAvoided = "a leader that avoids leadership handed over",
+    ProgressInWindow = "a watcher was notified in the window after a progress request",
     // Situations for scenarios. Few drawn worlds reach them, see FOR_SCENARIOS.
     DrainedAtStop = "a stopping member flushed its log",
     AloneWithPromotionDue = "a leader without a quorum had a member to promote",

@@ -84,6 +84,12 @@ pub(crate) struct World {
     pub(crate) crash_permille: u64,
     /// The probability of a crash during a start, in thousandths.
     pub(crate) start_crash_permille: u64,
+    /// The probability that a member gets a hint when another one crashes, in thousandths.
+    pub(crate) crash_hint_permille: u64,
+    /// The longest time between two false hints of a crash. With 0 there are none.
+    pub(crate) false_hint_ms: u64,
+    /// The probability that a process which starts in the fault phase avoids leadership, in thousandths.
+    pub(crate) avoider_permille: u64,
     /// The longest time that a member stays down.
     pub(crate) down_ms_max: u64,
     /// The longest latency of a message on a normal link. The shortest is 1 ms, and a slow link takes ten times as
@@ -304,6 +310,7 @@ impl World {
         self.backup_clients = operators.permille(300).into();
         self.flight_recorder = operators.permille(100).into();
         self.auto_promote_learners = Rng::new(self.seed, "promotions").permille(250).into();
+        self.avoider_permille = [0, 0, 0, 400][Rng::new(self.seed, "avoiders").index(4)];
         let mut starts = Rng::new(self.seed, "flags and releases");
         self.other_quota_permille = [0, 300, 800][starts.index(3)];
         self.older_release_permille = [0, 0, 0, 0, 0, 0, 200, 500][starts.index(8)];
@@ -324,6 +331,9 @@ impl World {
         self.omitted = OmittedFeatures::draw(self.seed);
         self.connections = Rng::new(self.seed, "connections").permille(250).into();
         self.disk_restarts = 500 * u64::from(Rng::new(self.seed, "restarts").permille(200));
+        let mut hints = Rng::new(self.seed, "crash hints");
+        self.crash_hint_permille = [0, 0, 700, 1000][hints.index(4)];
+        self.false_hint_ms = [0, 0, 0, 0, 500, 4000][hints.index(6)];
         let mut small = Rng::new(self.seed, "smallness");
         self.size_seed = small.between(1, 1_000_000) * u64::from(small.permille(500));
         let mut constants = Rng::new(self.seed, "constants");
@@ -505,7 +515,8 @@ mod tests {
             stall_permille sync_ms_max crash_permille start_crash_permille down_ms_max message_ms_max
             loss_permille duplicate_permille silent_loss connections disk_restarts segment_bytes checkpoint_wal_bytes snapshot_entries
             catch_up_entries clock_rate_ppm_max targeted_fault_permille fragment_bytes size_seed constants_seed election_ms hung_disk_ms coincidence_permille backup_clients flight_recorder
-            other_quota_permille older_release_permille measures_costs drills corrupt_members wiped_members machine_faults managed_changes careless_mistakes auto_promote_learners;
+            other_quota_permille older_release_permille measures_costs drills corrupt_members wiped_members machine_faults managed_changes careless_mistakes auto_promote_learners
+            crash_hint_permille false_hint_ms avoider_permille;
             beside seed coverage schedule omitted duration without fixed counts latency_max handovers_max
         );
         let mut known: Vec<&str> = parameters::ALL

@@ -107,7 +107,12 @@ pub(crate) fn compare(arguments: &[String]) -> Outcome {
     )
     .run()?;
     let built = |name: &str| at_root("target/release").join(name).display().to_string();
+    let mut watch_cache = Vec::new();
+    if arguments.iter().any(|it| it.ends_with("watch-cache")) {
+        watch_cache = vec!["--cacher".to_owned(), crate::clients::build_watch_cache()?];
+    }
     Child::new(built("metastore-bench"), "compare")
+        .arguments(&watch_cache)
         .arguments(&["--etcd".to_owned(), etcd.display().to_string()])
         .arguments(&["--metastore".to_owned(), built("metastore")])
         .arguments(arguments)

@@ -15,9 +15,18 @@ pub(crate) fn measure(cluster: &mut Cluster, trials: usize) -> io::Result<Findin
     let clients = FailoverClients::begin(&cluster.endpoints(), CLIENTS);
     let mut findings = Findings::default();
     let (mut gaps, mut rejoins) = (Vec::new(), Vec::new());
+    let mut failed_at_survivors = 0;
     for trial in 1..=trials {
         std::thread::sleep(SETTLE_TIME);
         let leader = cluster.leader()?;
+        let mut survivors = cluster.endpoints();
+        survivors.remove(leader);
+        let patient = Vec::from_iter(
+            survivors
+                .chunks(1)
+                .map(|it| FailoverClients::begin(it, PATIENT_CLIENTS)),
+        );
+        std::thread::sleep(SETTLE_TIME / 10);
         let before = Instant::now();
         if clients
             .await_ack(before, TIMEOUT, |ack| ack.started >= before)
@@ -37,6 +46,12 @@ pub(crate) fn measure(cluster: &mut Cluster, trials: usize) -> io::Result<Findin
             ));
         }
         gaps.push(gap);
+        failed_at_survivors += patient
+            .into_iter()
+            .map(FailoverClients::count_failures)
+            .sum::<u64>();
+        // The member stays down for the same time, however long the failover took.
+        std::thread::sleep(GOAL.saturating_sub(killed.elapsed()));
         let restarted = Instant::now();
         cluster.restart(leader)?;
         rejoins.push(cluster.await_in_sync(leader)? - restarted);
@@ -46,6 +61,11 @@ pub(crate) fn measure(cluster: &mut Cluster, trials: usize) -> io::Result<Findin
     findings.metrics = trials::metrics(gaps, &RESUMED);
     findings.metrics.extend([
         Metric::count("resumed within 2 s", "trials", within),
+        Metric::count(
+            "puts at a survivor that failed or took 2 s",
+            "puts",
+            failed_at_survivors,
+        ),
         Metric::count("trials", "trials", trials as u64),
     ]);
     findings.metrics.extend(trials::metrics(rejoins, &REJOINED));
@@ -59,9 +79,17 @@ fn resumes(ack: &Ack, killed_member: usize, killed: Instant) -> bool {
 
 /// A light load: about 200 puts per second without failures.
 const CLIENTS: ClientConfig = ClientConfig {
+    first_key: 0,
     clients: 6,
     pace: Duration::from_millis(30),
     timeout: Duration::from_millis(300),
+};
+/// One client for each survivor, which waits for its put instead of moving on.
+const PATIENT_CLIENTS: ClientConfig = ClientConfig {
+    first_key: CLIENTS.clients,
+    clients: 1,
+    pace: Duration::from_millis(5),
+    timeout: GOAL,
 };
 /// Time for the cluster to recover from the previous trial.
 const SETTLE_TIME: Duration = Duration::from_secs(1);

@@ -20,6 +20,8 @@ use crate::measurement::Metric;
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ClientConfig {
     pub(crate) clients: usize,
+    /// The number in the key of the first client.
+    pub(crate) first_key: usize,
     /// Least time between the starts of two puts of one client.
     pub(crate) pace: Duration,
     /// Timeout of a put. After it, the client switches to the next member.
@@ -40,6 +42,7 @@ pub(crate) struct Ack {
 /// The running clients. Each has its own thread and its own key. They stop when this is dropped.
 pub(crate) struct FailoverClients {
     endpoints: Vec<SocketAddr>,
+    first_key: usize,
     shared: Arc<Shared>,
     threads: Vec<JoinHandle<()>>,
 }
@@ -80,6 +83,7 @@ impl FailoverClients {
         });
         Self {
             endpoints: endpoints.to_vec(),
+            first_key: config.first_key,
             threads: threads.collect(),
             shared,
         }
@@ -132,7 +136,8 @@ impl FailoverClients {
             }
         }
         for (client, puts) in log.puts.iter().enumerate() {
-            let version = version(&self.endpoints, client).map_err(io::Error::other)?;
+            let version =
+                version(&self.endpoints, self.first_key + client).map_err(io::Error::other)?;
             findings
                 .failures
                 .extend(version_error(client, *puts, version));
@@ -143,6 +148,13 @@ impl FailoverClients {
             Metric::count("puts refused, given up or cut off", "puts", failed),
         ];
         Ok(findings)
+    }
+
+    /// Stops the clients, and returns the number of their puts that failed.
+    pub(crate) fn count_failures(mut self) -> u64 {
+        self.end();
+        let log = self.shared.log.lock().expect("no client panicked");
+        log.failures.values().sum()
     }
 
     fn end(&mut self) {
@@ -220,7 +232,7 @@ fn key(client: usize) -> Vec<u8> {
 #[allow(clippy::cast_precision_loss)]
 fn run_client(client: usize, endpoints: &[SocketAddr], config: ClientConfig, shared: &Shared) {
     let put = PutRequest {
-        key: key(client),
+        key: key(config.first_key + client),
         value: vec![b'v'; VALUE_BYTES],
         ..PutRequest::default()
     };

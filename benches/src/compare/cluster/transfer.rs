@@ -75,6 +75,7 @@ fn pause(acks: &[Ack], from: Instant, to: Instant) -> Duration {
 
 const CLIENTS: ClientConfig = ClientConfig {
     clients: 12,
+    first_key: 0,
     pace: Duration::ZERO,
     timeout: Duration::from_secs(1),
 };

@@ -112,6 +112,11 @@ impl CheckQuorum {
         self.next_heartbeat
     }
 
+    /// Whether this leader sends heartbeats in this step. Work that is done only then needs no timer of its own.
+    pub(crate) fn is_at_heartbeat(&self, cx: &Context) -> bool {
+        self.next_heartbeat == Some(cx.now + cx.config.heartbeat)
+    }
+
     /// The term in which raft considers this member the leader. A newer leader may already exist.
     pub(crate) fn raft_leader_term(&self) -> Option<u64> {
         self.raft_leader_term

@@ -6,11 +6,15 @@
 //! member yields to a rival's pre-vote, unless it is already campaigning and ranks higher. It yields only once until there is a new
 //! leader, because the rival may be unable to win, and an old leader without a quorum is silent only for a short time.
 
+mod crash_hint;
+
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::{Rng, SeedableRng};
 
+use self::crash_hint::CrashHint;
 use crate::member::context::Context;
 use crate::raft::metrics;
 use crate::raft::openraft_config::LEADER_LEASE_PERMILLE;
@@ -42,12 +46,17 @@ pub(crate) struct ElectionTimer {
     /// The random part of the current wait, which is below [`JITTER`].
     jitter: u32,
     rng: Xoshiro256PlusPlus,
+    hint: Option<CrashHint>,
+    /// The peers that seem to have exited, and until when that counts.
+    gone: BTreeMap<u64, Duration>,
+    /// The vote whose lease a hint has ended in openraft.
+    unleased_vote: Option<Vote>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum State {
     Following,
-    /// It has just started or voted, or its leader is handing over.
+    /// It has just started or voted, or its leader is handing over or has exited.
     Waiting,
     Campaigning,
     /// A voter has answered its campaign with a longer log.
@@ -68,16 +77,22 @@ impl ElectionTimer {
             round_trip: Duration::ZERO,
             jitter: rng.next_u32() % JITTER,
             rng,
+            hint: None,
+            gone: BTreeMap::new(),
+            unleased_vote: None,
         }
     }
 
     /// Records a message from the current leader.
     pub(crate) fn handle_leader_message(&mut self, cx: &Context) {
         (self.state, self.since) = (State::Following, cx.now);
+        // A false hint must not use up the one time that this member yields.
+        self.has_yielded &= self.hint.take().is_none();
     }
 
     /// Records that the leader is handing over, and sends no more heartbeats.
     pub(crate) fn handle_transfer(&mut self, cx: &Context) {
+        self.hint = None;
         self.restart(cx, State::Waiting);
     }
 
@@ -90,7 +105,7 @@ impl ElectionTimer {
         let (own, rival) = (cx.log.last_id(), request.last_log_id);
         let is_ahead = match self.state {
             // A follower whose leader is alive refuses the pre-vote, so it has nobody to make way for.
-            State::Following if cx.now < self.since + permille(cx, LEADER_LEASE_PERMILLE) => false,
+            _ if self.has_lease(cx) => false,
             // Of two candidates exactly one yields, because they order each other in the same way.
             State::Campaigning => (rival, from) > (own, cx.id),
             _ => rival >= own,
@@ -124,6 +139,7 @@ impl ElectionTimer {
         // has voted for another. A member that is behind keeps its longer wait until there is a leader.
         let vote = metrics::vote(&cx.raft);
         if self.vote.replace(vote).is_some_and(|it| it != vote) {
+            self.hint = None;
             self.has_yielded &= !vote.committed;
             self.restart(
                 cx,
@@ -146,16 +162,25 @@ impl ElectionTimer {
     }
 
     pub(crate) fn deadline(&self, cx: &Context) -> Option<Duration> {
-        self.is_armed.then(|| {
-            // One to three round trips, so that distant candidates start far enough apart to hear of each other.
-            let round_trips = || self.round_trip * (JITTER + 2 * self.jitter) / JITTER;
-            self.since
-                + match self.state {
-                    State::Following => permille(cx, AFTER_LEADER + self.jitter),
-                    State::Behind => permille(cx, WHEN_BEHIND + self.jitter) + round_trips(),
-                    _ => permille(cx, AFTER_ATTEMPT + self.jitter) + round_trips(),
-                }
+        self.is_armed.then(|| match self.hint {
+            Some(hint) => self.hinted_deadline(cx, hint),
+            None => self.end_of_wait(cx),
         })
+    }
+
+    fn end_of_wait(&self, cx: &Context) -> Duration {
+        // One to three round trips, so that distant candidates start far enough apart to hear of each other.
+        let round_trips = || self.round_trip * (JITTER + 2 * self.jitter) / JITTER;
+        self.since
+            + match self.state {
+                State::Following => permille(cx, AFTER_LEADER + self.jitter),
+                State::Behind => permille(cx, WHEN_BEHIND + self.jitter) + round_trips(),
+                _ => permille(cx, AFTER_ATTEMPT + self.jitter) + round_trips(),
+            }
+    }
+
+    fn has_lease(&self, cx: &Context) -> bool {
+        self.state == State::Following && cx.now < self.since + permille(cx, LEADER_LEASE_PERMILLE)
     }
 
     fn restart(&mut self, cx: &Context, state: State) {

@@ -3,9 +3,12 @@
 //!
 //! After the handover, raft accepts no more proposals in the current term. Proposals wait for the next leader.
 
+mod offers;
+
 use std::cmp::Reverse;
 use std::time::Duration;
 
+use self::offers::Offers;
 use crate::api::error::{RequestError, TransferError};
 use crate::api::response::ClientResponse;
 use crate::member::Member;
@@ -21,6 +24,7 @@ pub(crate) struct LeaderTransfer {
     transferred_in: Option<u64>,
     /// This member does not resign again before this time.
     resign_not_before: Duration,
+    pub(crate) offers: Offers,
 }
 
 /// A client that waits for the end of a transfer.
@@ -50,6 +54,7 @@ impl LeaderTransfer {
 
     /// Prepares for shutdown: if this member is the leader, it transfers leadership to the most up-to-date voter.
     pub(crate) fn handle_step_down(&mut self, cx: &mut Context, token: u64) {
+        self.offers.is_stopping = true;
         match most_up_to_date(cx).filter(|_| cx.is_leader()) {
             Some(to) => self.handle_transfer(cx, token, to),
             None => respond(cx, token, Ok(())),
@@ -163,6 +168,7 @@ fn respond(cx: &mut Context, token: u64, result: Result<(), RequestError>) {
 impl Member {
     /// A leader gives up leadership without a request if it is corrupt, if it lacks a value, or if its log is stalled.
     pub(in crate::member) fn poll_leader_transfer(&mut self) -> bool {
+        self.offer_leadership();
         if self.cx.is_leader()
             && self.storage.wal_stall.should_hand_over(self.cx.now)
             && self.requests.leader_transfer.resign(&self.cx)

@@ -24,6 +24,7 @@ const STREAMS: usize = 3;
 /// Small limits, so that they are reached often.
 const SETTINGS: HubConfig = HubConfig {
     progress_interval: Duration::from_secs(10),
+    progress_window: Duration::ZERO,
     fragment_bytes: 120,
     stream_bytes_max: 500,
     hub_bytes_max: usize::MAX,
@@ -172,7 +173,7 @@ impl Scenario {
             Step::Cancel(stream, id) => self.cancel(stream, id),
             Step::RequestProgress(stream) => {
                 let reader = &mut self.readers[stream];
-                self.hub.request_progress(&view, reader.key);
+                self.hub.request_progress(&view, self.now, reader.key);
                 match self.model.progress(reader.name) {
                     Due::Never => {}
                     Due::Perhaps(_) => reader.progress.1 += 1,

@@ -82,3 +82,79 @@ fn progress_notifications_are_sent_after_their_interval_or_up_to_10_percent_late
     }
     assert!(waits.len() > 50, "{} waits of 200 streams", waits.len());
 }
+
+/// The responses to `steps` after a progress request on a stream with these watchers.
+fn in_window(settings: HubConfig, watchers: &str, steps: &str) -> Vec<String> {
+    let mut scenario = Scenario::with(settings).run(watchers).run("progress");
+    scenario.responses.clear();
+    scenario.run(steps).lines()
+}
+
+#[test]
+fn a_window_notifies_the_started_watchers_that_want_progress_after_their_events() {
+    let watchers = "watch a progress; watch b progress; watch c; watch d from 3 progress";
+    assert_eq!(
+        in_window(
+            SETTINGS,
+            watchers,
+            "ms 5; read; put a 1; ms 0; read; ms 5; read; put z 1; ms 0"
+        ),
+        ["0@2 put a=1@2", "0@2", "1@2", "0@3", "1@3", "3@3"]
+    );
+}
+
+#[test]
+fn a_window_pauses_between_notifications_and_closes_unless_it_is_extended() {
+    let run = |steps| in_window(SETTINGS, "watch a progress", steps);
+    assert_eq!(
+        run("put z 1; ms 0; read; put z 2; ms 1; read; put z 3; ms 1"),
+        ["0@2", "0@4"]
+    );
+    assert_eq!(run("put z 1; ms 148; read; put z 2; ms 2"), ["0@2"]);
+    assert_eq!(run("ms 100; progress; put z 1; ms 149"), ["-1@1", "0@2"]);
+}
+
+#[test]
+fn there_is_no_window_without_a_request_or_if_it_is_turned_off() {
+    let off = HubConfig {
+        progress_window: Duration::ZERO,
+        ..SETTINGS
+    };
+    assert_eq!(in_window(off, "watch a progress", "put z 1; ms 0"), [""; 0]);
+    let mut scenario = Scenario::new().run("watch a progress; progress");
+    scenario.hub.close(scenario.stream);
+    (scenario.stream, scenario.responses) = (scenario.hub.open(), Vec::new());
+    assert_eq!(
+        scenario.run("watch a progress; put z 1; ms 5").lines(),
+        ["0@1 created"]
+    );
+}
+
+#[test]
+fn a_slow_reader_gets_only_the_newest_revision_of_a_window() {
+    let steps = "put z 1; ms 5; put z 2; ms 5; put z 3; read; ms 5";
+    assert_eq!(in_window(SETTINGS, "watch a progress", steps), ["0@4"]);
+}
+
+#[test]
+fn a_window_never_overtakes_the_events_of_a_watcher_that_fell_behind() {
+    let small = HubConfig {
+        stream_bytes_max: 1,
+        ..SETTINGS
+    };
+    assert_eq!(
+        in_window(
+            small,
+            "watch a progress; watch b progress",
+            "put a 1; put a 2; ms 5"
+        ),
+        ["0@2 put a=1@2", "0@3 put a=2@3", "1@3"]
+    );
+}
+
+#[test]
+fn a_stream_with_many_watchers_pauses_for_longer() {
+    let count = |steps| in_window(SETTINGS, &"watch a progress;".repeat(300), steps).len();
+    assert_eq!(count("put z 1; ms 0; read; put z 2; ms 2; ms 2"), 300);
+    assert_eq!(count("put z 1; ms 0; read; put z 2; ms 2; ms 2; ms 2"), 600);
+}

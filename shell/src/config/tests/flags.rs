@@ -11,7 +11,7 @@ fn every_flag_that_users_know_is_in_the_table() {
         pre-vote quota-backend-bytes backend-bbolt-freelist-type backend-batch-interval backend-batch-limit max-txn-ops
         max-request-bytes max-concurrent-streams grpc-keepalive-min-time grpc-keepalive-interval
         grpc-keepalive-timeout socket-reuse-port socket-reuse-address raft-read-timeout raft-write-timeout
-        memory-mlock max-learners auto-promote-learners initial-cluster-file bootstrap-despite-backups
+        memory-mlock max-learners auto-promote-learners avoid-leadership initial-cluster-file bootstrap-despite-backups
         backup-url backup-interval backup-retention backup-changes-interval flight-recorder flight-recorder-bytes
         access-log access-log-bytes console max-page-bytes page-retention
         max-inflight-calls max-open-streams max-inflight-request-bytes max-inflight-response-bytes
@@ -32,7 +32,7 @@ fn every_flag_that_users_know_is_in_the_table() {
         warning-apply-duration warning-unary-request-duration enable-distributed-tracing distributed-tracing-address
         distributed-tracing-service-name distributed-tracing-instance-id distributed-tracing-sampling-rate
         auto-compaction-mode auto-compaction-retention enable-grpc-gateway corrupt-check-time compact-hash-check-time
-        compaction-batch-limit compaction-sleep-interval watch-progress-notify-interval downgrade-check-time
+        compaction-batch-limit compaction-sleep-interval watch-progress-notify-interval watch-progress-window downgrade-check-time
         bootstrap-defrag-threshold-megabytes unsafe-no-fsync feature-gates config-file check-config take-over-client-urls value-memory-bytes generate version";
     let mut known: Vec<&str> = known.split_whitespace().collect();
     let mut table: Vec<&str> = flag_table::flags().map(|flag| flag.name).collect();

@@ -19,7 +19,7 @@ use crate::config::Url;
 use crate::peers::dial::{self, AcceptedStream, DialError};
 use crate::peers::handshake::Handshake;
 use crate::peers::tunnel;
-use crate::transport::socket::Stream;
+use crate::transport::socket::{self, Stream};
 
 /// The shortest pause between two attempts. Earlier attempts go on meanwhile.
 const PAUSE_MIN: Duration = Duration::from_millis(80);
@@ -170,7 +170,7 @@ impl PeerConnection {
         Some((self.peer.wanted_tunnels.next().await, url, None))
     }
 
-    async fn permit(&self) -> Result<OwnedSemaphorePermit> {
+    pub(super) async fn permit(&self) -> Result<OwnedSemaphorePermit> {
         let permits = Arc::clone(&self.peer.permits.borrow());
         Ok(permits.acquire_owned().await?)
     }
@@ -208,6 +208,7 @@ impl PeerConnection {
         (stream, url, permit): Opened,
         pause: Duration,
     ) -> Result<AcceptedStream, DialError> {
+        let address = socket::remote_address(&stream);
         let stream = self.peer.local.dialer.secure(stream, &url).await;
         let stream = stream.map_err(|error| DialError::Unreachable(format!("{url}: {error}")))?;
         let limit = HANDSHAKE_TIMEOUT.max(TIMEOUT_PAUSES * pause);
@@ -222,7 +223,7 @@ impl PeerConnection {
             self.peer.is_answering.set(false);
         }
         let mut accepted = result?;
-        accepted.is_tunnel = is_tunnel;
+        (accepted.is_tunnel, accepted.address) = (is_tunnel, address);
         Ok(accepted)
     }
 

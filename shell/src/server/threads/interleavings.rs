@@ -81,6 +81,7 @@ fn settings() -> MemberConfig {
         auto_compaction: AutoCompaction::Off,
         learners_max: 1,
         auto_promote_learners: false,
+        avoids_leadership: false,
         strict_reconfiguration: true,
         comparison_interval: None,
         limits: MemberLimits::default(),

@@ -186,6 +186,41 @@ fn progress_is_sent_periodically_and_on_request() {
 }
 
 #[test]
+fn after_a_progress_request_new_revisions_are_notified_unless_the_window_is_off() {
+    for (flag, is_on) in [
+        ("--watch-progress-window=1m", true),
+        ("--watch-progress-window=0", false),
+    ] {
+        with_server(&[flag], async |server| {
+            let mut connection = server.connect().await;
+            let mut stream = WatchStream::open(&mut connection).await;
+            let request = WatchCreateRequest {
+                progress_notify: true,
+                ..on(b"k")
+            };
+            let id = stream.create(request).await.watch_id;
+            stream
+                .send(RequestUnion::ProgressRequest(WatchProgressRequest {}))
+                .await;
+            assert_eq!(stream.next().await.expect("progress").watch_id, -1);
+            for _ in 0..20 {
+                let revision = put(&mut connection, b"other", vec![]).await;
+                if is_on {
+                    let progress = stream.next().await.expect("progress");
+                    let notified = revision_of(progress.header.as_ref());
+                    assert_eq!((progress.watch_id, notified), (id, revision));
+                }
+            }
+            let revision = put(&mut connection, b"k", vec![]).await;
+            assert_eq!(
+                revisions(&stream.next().await.expect("an event")),
+                [revision]
+            );
+        });
+    }
+}
+
+#[test]
 fn a_slow_watcher_loses_no_event_and_delays_no_other() {
     with_server(&[], async |server| {
         let mut connection = server.connect().await;

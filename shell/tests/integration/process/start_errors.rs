@@ -166,6 +166,7 @@ fn every_flag_of_etcd_is_accepted_and_no_other() {
             "access-log",
             "access-log-bytes",
             "auto-promote-learners",
+            "avoid-leadership",
             "backup-changes-interval",
             "backup-interval",
             "backup-retention",
@@ -187,7 +188,8 @@ fn every_flag_of_etcd_is_accepted_and_no_other() {
             "page-retention",
             "root-password-env",
             "take-over-client-urls",
-            "value-memory-bytes"
+            "value-memory-bytes",
+            "watch-progress-window"
         ]
     );
 }

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use super::Place;
 use super::auth::with_each_token;
 use super::results::{Ended, got_through};
+use super::server::Server;
 use super::tls::{Tls, broken};
 use crate::command::{Child, Failure, Outcome, at_root};
 
@@ -43,18 +44,36 @@ pub(super) fn build_kubernetes(place: &Place) -> Result<PathBuf, Failure> {
             "k8s.io/apiextensions-apiserver",
         ),
         ("test -c -vet=off", tests(place), "."),
+        ("test -c -vet=off", storage_tests(place), WATCH_CACHE),
     ] {
         // Optimising takes minutes, and they run for seconds.
-        Child::new("go", &format!("{verb} -mod=readonly -trimpath"))
+        in_kubernetes(place, verb)
             .argument("-gcflags=all=-N -l -dwarf=false")
             .argument("-ldflags=-s -w")
             .argument(format!("-o={output}"))
             .argument(package)
-            .variable("CGO_ENABLED", "0")
-            .inside(place.kept.clone())
             .run()?;
     }
     Ok(program)
+}
+
+/// Builds the program that times Kubernetes' watch cache, and returns its path.
+pub(crate) fn build_watch_cache() -> Result<String, Failure> {
+    let place = Place::new("kubernetes", PathBuf::new());
+    let program = place.built.join("watchcache").display().to_string();
+    in_kubernetes(&place, "build")
+        .argument(format!("-o={program}"))
+        .argument(WATCH_CACHE)
+        .run()?;
+    Ok(program)
+}
+
+/// Kubernetes 1.38 needs Go 1.27, which an older Go downloads as a module.
+fn in_kubernetes(place: &Place, verb: &str) -> Child {
+    Child::new("go", &format!("{verb} -mod=readonly -trimpath"))
+        .variable("GOTOOLCHAIN", "go1.27.3")
+        .variable("CGO_ENABLED", "0")
+        .inside(place.kept.clone())
 }
 
 pub(super) fn kubernetes(place: &Place) -> Result<Vec<Ended>, Failure> {
@@ -66,6 +85,21 @@ pub(super) fn kubernetes(place: &Place) -> Result<Vec<Ended>, Failure> {
             let name = format!("{kind}/{name}");
             ended.push(Ended { name, passed });
         }
+    }
+    // Kubernetes' model must know every revision, so each test gets a new server.
+    let tests = storage_tests(place);
+    for name in Child::new(&tests, "-test.list=^Test").output()?.lines() {
+        let server = Server::start(&place.program, &place.built.join(name), &[])?;
+        let runner = Child::new(
+            &tests,
+            &format!("-test.v -test.timeout=4m -test.run=^{name}$"),
+        )
+        .variable("METASTORE_CLIENTS_ENDPOINT", server.address().to_string());
+        ended.extend(
+            ends_of(&tests, runner)?
+                .into_iter()
+                .filter(|it| it.name == name),
+        );
     }
     Ok(ended)
 }
@@ -105,6 +139,10 @@ fn tests(place: &Place) -> String {
     place.built.join("tests").display().to_string()
 }
 
+fn storage_tests(place: &Place) -> String {
+    place.built.join("storage-tests").display().to_string()
+}
+
 fn runner(place: &Place) -> Child {
     Child::new(tests(place), "-test.v -test.parallel=8 -test.timeout=4m")
 }
@@ -127,6 +165,9 @@ pub(super) fn ends_of(tests: &str, runner: Child) -> Result<Vec<Ended>, Failure>
     };
     Ok(listed.lines().map(end).collect())
 }
+
+/// The package that uses Kubernetes' storage layer without an API server.
+const WATCH_CACHE: &str = "./watchcache";
 
 /// The flags of the API server. Features that would need a main API server are turned off.
 const API_SERVER: &str = "--bind-address=127.0.0.1 --tls-cert-file=server.crt --tls-private-key-file=server.key \

@@ -12,6 +12,7 @@ use crate::client::status::Failure;
 const CLIENTS: ClientConfig = ClientConfig {
     // Each of three members gets one client first.
     clients: 3,
+    first_key: 0,
     pace: Duration::from_millis(1),
     timeout: Duration::from_millis(100),
 };

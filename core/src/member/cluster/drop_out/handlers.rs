@@ -51,10 +51,11 @@ impl Member {
             self.cluster.drop_out.handed_over_at = Some(cx.now);
             return true;
         }
-        // Once for each heartbeat, so that this needs no timer. A new leader has yet to hear from its followers.
+        // A new leader has yet to hear from its followers.
         let is_due = match self.cluster.check_quorum.next_heartbeat() {
-            Some(next) => {
-                next == cx.now + cx.config.heartbeat && cx.now >= since + cx.config.election_timeout
+            Some(_) => {
+                self.cluster.check_quorum.is_at_heartbeat(cx)
+                    && cx.now >= since + cx.config.election_timeout
             }
             None => !cx.published.cluster.absent.is_empty(),
         };
@@ -115,7 +116,7 @@ impl Member {
     }
 
     /// What this member has to tell a leader. `None` if a quorum can count on it.
-    fn notice(&self) -> Option<Notice> {
+    pub(in crate::member) fn notice(&self) -> Option<Notice> {
         let (cx, drop_out) = (&self.cx, &self.cluster.drop_out);
         let is_unsound = drop_out.trouble.is_some()
             || drop_out.is_apply_stalled(cx)
