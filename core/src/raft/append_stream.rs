@@ -81,18 +81,17 @@ impl<S> AppendStream<S> {
         }
     }
 
-    /// The window needs round trips to grow, and the first writes would wait for them. So a distant link may always carry
-    /// one request in each [`DISTANT`].
-    fn requests_max(&self) -> usize {
-        let size = self.request_window.size();
-        if self.pending.len() < size {
-            return size;
+    /// Whether another request may start.
+    fn has_room(&mut self) -> bool {
+        if self.pending.len() >= self.request_window.size() {
+            // The window needs round trips to grow, and the first writes would wait for them. So a link may always carry
+            // requests at the rate of one in each `DISTANT`.
+            let round_trip = self.outbox.borrow().link(self.target).round_trip.min();
+            let paced = usize::try_from(round_trip.as_millis() / DISTANT.as_millis());
+            self.request_window.grow_to(paced.unwrap_or(usize::MAX));
         }
-        let round_trip = self.outbox.borrow().link(self.target).round_trip.min();
-        let paced = usize::try_from(round_trip.as_millis() / DISTANT.as_millis());
-        paced
-            .unwrap_or(usize::MAX)
-            .clamp(size, DISTANT_REQUESTS_MAX)
+        !Size::PendingAppends.is_reached(self.pending.len(), self.request_window.size())
+            && self.bytes < self.byte_window.size()
     }
 
     fn send(&mut self, request: AppendEntriesRequest<TypeConfig>) {
@@ -155,9 +154,7 @@ where
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Appended>> {
         let this = &mut *self;
-        while !Size::PendingAppends.is_reached(this.pending.len(), this.requests_max())
-            && this.bytes < this.byte_window.size()
-        {
+        while this.has_room() {
             let Some(input) = &mut this.input else { break };
             match input.poll_next_unpin(cx) {
                 Poll::Ready(Some(request)) => this.send(request),

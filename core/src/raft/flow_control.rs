@@ -63,6 +63,11 @@ impl Window {
         self.size
     }
 
+    /// Raises the limit to `size`, as far as the maximum allows.
+    pub(super) fn grow_to(&mut self, size: usize) {
+        self.size = size.clamp(self.size, self.max);
+    }
+
     /// Records that `amount` was acknowledged after `latency`, of which the distance explains `round_trip`. `in_flight`
     /// includes `amount`.
     pub fn acknowledge(

@@ -76,7 +76,7 @@ pub(super) fn assemble(
         pages: pages(settings),
         auto_compaction: auto_compaction(settings, warnings)?,
         watch_progress_notify_interval: progress_interval(settings, warnings),
-        watch_progress_window: settings.duration("watch-progress-window"),
+        watch_progress_window: progress_window(settings, warnings),
         enable_grpc_gateway: settings.bool("enable-grpc-gateway"),
     };
     complete(config, settings, warnings)
@@ -422,6 +422,16 @@ fn unless_zero<N: Default + PartialEq>(number: N, default: N) -> N {
     } else {
         number
     }
+}
+
+fn progress_window(settings: &FlagValues, warnings: &mut Vec<String>) -> Duration {
+    let window = settings.duration("watch-progress-window");
+    if !window.is_zero() && window < Duration::from_millis(100) {
+        warnings.push(format!(
+            "--watch-progress-window={window:?} ends before Kubernetes' next progress request, so its reads will wait; use 150ms"
+        ));
+    }
+    window
 }
 
 /// Zero means off.

@@ -42,6 +42,8 @@ impl Server {
             listen_metrics_urls = list(&config.listen_metrics_urls),
             heartbeat_interval = ?config.heartbeat_interval,
             election_timeout = ?config.election_timeout,
+            avoid_leadership = config.avoid_leadership,
+            watch_progress_window = ?config.watch_progress_window,
             quota_backend_bytes = config.quota_backend_bytes,
             key_memory_bytes = memory.state_bytes,
             value_memory_bytes = memory.values.budget_bytes,

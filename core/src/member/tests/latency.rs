@@ -36,6 +36,42 @@ fn an_idle_leader_with_high_latency_stays_and_serves() {
 }
 
 #[test]
+fn the_first_writes_over_a_distant_link_take_one_round_trip() {
+    let (mut cluster, leader) = far_apart(Duration::from_millis(299));
+    for token in 0..100 {
+        cluster.put(leader, token, "a");
+        cluster.pass(Duration::from_millis(20));
+        assert_eq!(cluster.answers.len() as u64, token.saturating_sub(28));
+    }
+}
+
+#[test]
+fn replication_resumes_as_soon_as_a_member_connects() {
+    let (mut cluster, leader) = far_apart(Duration::ZERO);
+    let from = leader % 3 + 1;
+    for token in 0..5 {
+        cluster.cut_off = vec![from];
+        cluster.put(leader, token, "a");
+        cluster.pass(Duration::from_millis(400 + 30 * token));
+        cluster.cut_off.clear();
+        let (directory, known) = (from, Directories::new());
+        cluster.handle(
+            leader,
+            Input::Handshake {
+                from,
+                directory,
+                known,
+            },
+        );
+        cluster.pass(Duration::from_millis(1));
+        assert_eq!(
+            cluster.visible_revisions[&from],
+            cluster.visible_revisions[&leader]
+        );
+    }
+}
+
+#[test]
 fn a_leader_sends_heartbeats_at_their_interval() {
     let (mut cluster, leader) = far_apart(Duration::from_millis(1));
     let before = cluster.appends;

@@ -125,6 +125,10 @@ fn doubtful_values_are_accepted_with_a_warning() {
             "--watch-progress-notify-interval is raised to its minimum of 100ms",
         ),
         (
+            "--watch-progress-window 150ns",
+            "--watch-progress-window=150ns ends before Kubernetes' next progress request, so its reads will wait; use 150ms",
+        ),
+        (
             "--unsafe-no-fsync",
             "--unsafe-no-fsync is set: a crash can lose acknowledged writes",
         ),
