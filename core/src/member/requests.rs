@@ -110,7 +110,9 @@ impl Member {
         match request {
             _ if self.is_stopped => Some(RequestError::Stopped),
             // The operator of a single member that has lost its files must be able to save a snapshot.
-            ClientRequest::Propose(it) if is_login(it) && self.is_last_copy() => None,
+            ClientRequest::Propose(it) if is_login(it) && self.is_last_copy() => {
+                self.stall_rejection()
+            }
             ClientRequest::Propose(_) | ClientRequest::Lock(_) => self.write_rejection(),
             ClientRequest::ReadIndex if self.cluster.corruption_check.is_corrupt() => {
                 Some(RequestError::Corrupt)
@@ -133,10 +135,14 @@ impl Member {
         if self.cluster.corruption_check.is_corrupt() {
             return Some(RequestError::Corrupt);
         }
+        self.stall_rejection()
+            .or(self.cluster.drop_out.refuses_clients().then_some(STALLED))
+    }
+
+    fn stall_rejection(&self) -> Option<RequestError> {
         // After a short stall a write still succeeds, and few clients repeat one that has failed.
         let (stall, now) = (&self.storage.wal_stall, self.cx.now);
-        (stall.blocks_raft(now) || stall.is_hung(now) || self.cluster.drop_out.refuses_clients())
-            .then_some(STALLED)
+        (stall.blocks_raft(now) || stall.is_hung(now)).then_some(STALLED)
     }
 
     /// Proposes a write or a cleanup of a lock key. It is rejected whenever a client's write would be.

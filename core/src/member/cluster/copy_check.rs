@@ -34,6 +34,8 @@ impl CopyCheck {
             && !self.is_proposed
             && self.retry_at.is_none()
             && cx.leader().is_some()
+            // While the log is replayed, the list may be outdated.
+            && cx.state_machine.borrow().has_applied_term(cx.term())
             && is_confirmed(cx, comparisons);
         self.is_proposed |= is_due;
         is_due.then_some(Request::CopyChecked(CopyChecked { member_id: cx.id }))

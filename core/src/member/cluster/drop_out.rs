@@ -119,6 +119,8 @@ impl DropOut {
         self.needs_snapshot_at
             .take_if(|it| is_leader || it.0 != applied(cx));
         self.outlook.take_if(|_| is_leader);
+        // A leader gets no heartbeats, which would end this.
+        self.room_before_snapshot.take_if(|_| is_leader);
         let is_hung = self.has_waited(cx, cx.config.request_timeout);
         let fault = self
             .fault

@@ -119,7 +119,11 @@ impl LeaderTransfer {
 
     /// Hands leadership over if the target is close. Once per term: a transfer cannot be taken back.
     fn transfer(&mut self, cx: &Context, to: u64) -> bool {
-        if !cx.is_leader() || self.has_transferred(cx.term()) || !is_close(cx, to) {
+        if !cx.is_leader()
+            || self.has_transferred(cx.term())
+            || !stays_voter(cx, to)
+            || !is_close(cx, to)
+        {
             return false;
         }
         self.transferred_in = Some(cx.term());
@@ -134,7 +138,7 @@ fn most_up_to_date(cx: &Context) -> Option<u64> {
     let followers = cx.followers();
     let others = cx.raft.voter_ids().filter(|id| *id != cx.id);
     others
-        .filter(|id| followers.active.contains(id))
+        .filter(|id| followers.active.contains(id) && stays_voter(cx, *id))
         .filter_map(|id| {
             Some((
                 notice_of(cx, id).is_none(),
@@ -144,6 +148,14 @@ fn most_up_to_date(cx: &Context) -> Option<u64> {
         })
         .max()
         .map(|(.., Reverse(id))| id)
+}
+
+/// Whether a member still votes after the current membership change. A transfer to any other may never end, because its
+/// removal can leave no other voter to campaign.
+fn stays_voter(cx: &Context, id: u64) -> bool {
+    let newest = cx.newest_membership();
+    let next = newest.membership().get_joint_config().last();
+    next.is_some_and(|voters| voters.contains(&id))
 }
 
 /// Whether a member is active and lacks few entries and few bytes of the leader's log.

@@ -159,3 +159,21 @@ fn a_large_entry_that_the_target_holds_does_not_delay_a_transfer() {
     cluster.pass(Duration::from_millis(300));
     assert_eq!(cluster.transfer_answers.get(&1), Some(&Ok(())));
 }
+
+#[test]
+fn a_transfer_to_a_member_that_is_being_removed_does_not_stop_the_writes() {
+    for delay in 0..12 {
+        let mut cluster = Cluster::new(2);
+        cluster.latency = Duration::from_millis(2);
+        cluster.pass(Duration::from_secs(10));
+        let leader = cluster.leader().expect("a leader");
+        let removal = crate::api::membership::MembershipChange::Remove { id: 3 - leader };
+        cluster.handle(leader, client::change(1, removal));
+        cluster.pass(Duration::from_millis(delay));
+        cluster.transfer(leader, 2, 3 - leader);
+        cluster.put(leader, 3, "a");
+        cluster.pass(Duration::from_secs(1));
+        assert_eq!(cluster.leader(), Some(leader), "{delay} ms");
+        assert!(cluster.answers[&3].is_ok(), "{delay} ms");
+    }
+}
