@@ -86,6 +86,7 @@ pub use chain::{Chain, ChainError, SEGMENT_END_BYTES, UnfinishedEnd, segment_end
 pub use record::{Record, RecordError, RecordRef};
 pub use recover::{
     Corruption, CorruptionKind, Expected, Proof, SegmentContents, TornTail, decode_segment,
+    used_bytes,
 };
 pub use replay::{Replay, ReplayError, Replayed};
 pub use segment::{FORMAT_VERSION, SEGMENT_HEADER_BYTES, SegmentHeader, WalIdentity};

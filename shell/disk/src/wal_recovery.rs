@@ -158,6 +158,10 @@ impl<F: Files> SegmentReader<'_, F> {
         let length = usize::try_from(self.files.metadata(path)?.bytes).map_err(io::Error::other)?;
         if length > self.buffer.capacity() {
             self.buffer = Vec::new();
+            if length <= ZEROED_BYTES_MAX {
+                self.buffer = read_sparsely(self.files.read(path)?, length)?;
+                return Ok(self.buffer.len());
+            }
         }
         self.buffer.clear();
         self.buffer.try_reserve_exact(length)?;
@@ -209,6 +213,30 @@ impl<F: Files> SegmentReader<'_, F> {
         self.next_index = self.next_index.max(last_index.map_or(0, |last| last + 1));
         Ok(keep(bytes, &contents, last_index))
     }
+}
+
+/// A failed allocation of zeros would end the process, so a longer file gets memory that can be refused.
+const ZEROED_BYTES_MAX: usize = 128 << 20;
+const PIECE_BYTES: usize = 64 << 10;
+
+/// Reads a file of about `length` bytes without touching the memory for its zeros. The page faults for a nearly empty
+/// segment would otherwise take half of the time of a restart.
+fn read_sparsely(mut file: impl Read, length: usize) -> io::Result<Vec<u8>> {
+    let (mut bytes, mut piece) = (vec![0; length], Vec::with_capacity(length.min(PIECE_BYTES)));
+    let mut end = 0;
+    while (&mut file)
+        .take(PIECE_BYTES as u64)
+        .read_to_end(&mut piece)?
+        > 0
+    {
+        bytes.resize(bytes.len().max(end + piece.len()), 0);
+        let used = wal::used_bytes(&piece);
+        bytes[end..end + used].copy_from_slice(&piece[..used]);
+        end += piece.len();
+        piece.clear();
+    }
+    bytes.truncate(end);
+    Ok(bytes)
 }
 
 fn chain_error(dir: &Path, error: ChainError) -> WalError {

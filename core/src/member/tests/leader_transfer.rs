@@ -167,6 +167,8 @@ fn a_transfer_to_a_member_that_is_being_removed_does_not_stop_the_writes() {
         cluster.latency = Duration::from_millis(2);
         cluster.pass(Duration::from_secs(10));
         let leader = cluster.leader().expect("a leader");
+        cluster.publish(4, leader);
+        cluster.pass(Duration::from_secs(1));
         let removal = crate::api::membership::MembershipChange::Remove { id: 3 - leader };
         cluster.handle(leader, client::change(1, removal));
         cluster.pass(Duration::from_millis(delay));
@@ -174,6 +176,7 @@ fn a_transfer_to_a_member_that_is_being_removed_does_not_stop_the_writes() {
         cluster.put(leader, 3, "a");
         cluster.pass(Duration::from_secs(1));
         assert_eq!(cluster.leader(), Some(leader), "{delay} ms");
+        assert!(cluster.membership_answers[&1].is_ok(), "{delay} ms");
         assert!(cluster.answers[&3].is_ok(), "{delay} ms");
     }
 }

@@ -136,10 +136,7 @@ pub fn decode_segment(bytes: &[u8], expected: Expected) -> Result<SegmentContent
     let header = checked_header(bytes, expected).map_err(|kind| Corruption { offset: 0, kind })?;
     let seed = header.seed();
     // Find the end of the data once, instead of checking for zeros at every batch.
-    let used = bytes
-        .iter()
-        .rposition(|&byte| byte != 0)
-        .map_or(0, |last| last + 1);
+    let used = used_bytes(bytes);
     let mut contents = SegmentContents {
         header,
         batches: Vec::new(),
@@ -363,3 +360,13 @@ impl fmt::Display for Proof {
 }
 
 const UPGRADE: &str = "start the release that wrote this file";
+
+/// The length of `bytes` without the zeros at their end.
+pub fn used_bytes(mut bytes: &[u8]) -> usize {
+    // Most of a segment may be zeros, and a comparison of blocks is many times faster than a search by byte.
+    while let Some(rest) = bytes.strip_suffix(&[0; 512]) {
+        bytes = rest;
+    }
+    let last = bytes.iter().rposition(|&byte| byte != 0);
+    last.map_or(0, |last| last + 1)
+}

@@ -179,3 +179,23 @@ fn a_missing_or_renamed_file_is_an_error() {
         assert!(text.starts_with(reason), "{reason}: {text}");
     }
 }
+
+#[test]
+fn no_byte_among_the_zeros_is_missed_even_if_the_length_has_changed() {
+    let length = 3 * PIECE_BYTES + 7;
+    for at in [
+        0,
+        PIECE_BYTES - 1,
+        PIECE_BYTES,
+        length - 513,
+        length - 512,
+        length - 1,
+    ] {
+        let mut file = vec![0; length];
+        file[at] = 1;
+        assert_eq!(wal::used_bytes(&file), at + 1);
+        for expected in [0, length, 2 * length] {
+            assert!(read_sparsely(&file[..], expected).unwrap() == file, "{at}");
+        }
+    }
+}
