@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# openraft 0.10.2: after a follower has handled a leader transfer, heartbeats of the same term no longer renew its lease.
+# openraft 0.10.0-alpha.37: after a follower has handled a leader transfer, heartbeats of the same term no longer renew its lease.
 #
 # Expected: a follower refuses pre-votes while it hears from its leader. handle_transfer_leader, the only public call that
 # ends this lease early, should end it until the next heartbeat.
@@ -18,8 +18,11 @@ name = "finding"
 edition = "2024"
 
 [dependencies]
-openraft = "=0.10.2"
-openraft-memstore = "=0.10.2"
+openraft = "=0.10.0-alpha.37"
+openraft-macros = "=0.10.0-alpha.37"
+openraft-rt = "=0.10.0-alpha.37"
+openraft-rt-tokio = "=0.10.0-alpha.37"
+openraft-memstore = "=0.10.0-alpha.37"
 tokio = { version = "1", features = ["macros", "rt", "time"] }
 
 [profile.dev]
@@ -33,7 +36,7 @@ use std::time::Duration;
 use openraft::alias::{SnapshotOf, VoteOf};
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError};
 use openraft::network::RPCOption;
-use openraft::raft::{AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest, VoteRequest, VoteResponse};
+use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest, VoteRequest, VoteResponse};
 use openraft::{Config, Raft, RaftNetworkFactory, RaftNetworkV2, Vote};
 use openraft_memstore::{TypeConfig as C, new_mem_store};
 
@@ -51,7 +54,7 @@ impl RaftNetworkFactory<C> for Unused {
 impl RaftNetworkV2<C> for Unused {
     type SnapshotData = Cursor<Vec<u8>>;
 
-    async fn append_entries(&mut self, _: AppendEntriesRequest<C>, _: RPCOption) -> Result<AppendResult<C>, RPCError<C>> {
+    async fn append_entries(&mut self, _: AppendEntriesRequest<C>, _: RPCOption) -> Result<AppendEntriesResponse<C>, RPCError<C>> {
         unreachable!()
     }
 
@@ -78,14 +81,14 @@ async fn main() {
     let grants_after_heartbeat = async |term| {
         let vote = Vote::new_committed(term, 1);
         let heartbeat = AppendEntriesRequest { vote, prev_log_id: None, entries: Vec::new(), leader_commit: None };
-        follower.append_entries(heartbeat).await.unwrap().unwrap();
+        assert!(follower.append_entries(heartbeat).await.unwrap().is_success());
         tokio::time::sleep(Duration::from_millis(5)).await;
         follower.pre_vote(VoteRequest::new(Vote::new(term + 1, 3), None)).await.unwrap().vote_granted
     };
     let before = grants_after_heartbeat(1).await;
     follower.handle_transfer_leader(TransferLeaderRequest::new(Vote::new_committed(1, 1), 2, None)).await.unwrap().unwrap();
     let granted = [before, grants_after_heartbeat(1).await, grants_after_heartbeat(2).await];
-    println!("openraft 0.10.2, before the transfer, after it, and in the next term, granted: {granted:?}");
+    println!("openraft 0.10.0-alpha.37, before the transfer, after it, and in the next term, granted: {granted:?}");
     assert_eq!(granted, [false, true, false], "this has changed");
 }
 RUST
