@@ -20,7 +20,8 @@ const URGENT_BYTES_MAX: usize = 256 << 10;
 /// A number that no quorum check has, so older releases ignore a confirmation with it.
 pub(crate) const STALL_NOTICE: u64 = 0;
 
-/// Another number that no quorum check has. Release 0.2.0 confirms a check with it as usual, and so accepts every offer.
+/// The number that marks a `LeadershipCheck` as an offer of the leadership. No quorum check has it. Release 0.2.0 confirms
+/// such a check like any other, and so accepts every offer.
 pub(crate) const LEADERSHIP_OFFER: u64 = u64::MAX;
 
 /// A request or a reply between members. A reply carries the call number of its request.

@@ -64,7 +64,8 @@ pub(crate) enum MemberCall {
         /// The error after which the log cannot be written any more.
         result: Result<(), String>,
     },
-    /// A result or a report from the disk, other than that of the WAL thread.
+    /// A result or a report from the disk, other than that of the WAL thread. It also carries the other reports that
+    /// need no reply, such as a peer's exit and a drain.
     Disk(Box<Input>),
     /// Stop after the calls before this one.
     Stop,

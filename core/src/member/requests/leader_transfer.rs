@@ -188,9 +188,12 @@ impl Member {
             self.storage.wal_stall.handle_handover(self.cx.now);
             return true;
         }
-        let is_corrupt = self.cluster.corruption_check.is_corrupt();
-        (is_corrupt || self.storage.value_repair.is_stuck(&self.cx))
-            && self.requests.leader_transfer.resign(&self.cx)
+        self.has_damaged_state() && self.requests.leader_transfer.resign(&self.cx)
             || self.requests.leader_transfer.poll(&mut self.cx)
+    }
+
+    /// Whether this member is corrupt or lacks a value. It then resigns, so it must not accept an offer either.
+    fn has_damaged_state(&self) -> bool {
+        self.cluster.corruption_check.is_corrupt() || self.storage.value_repair.is_stuck(&self.cx)
     }
 }

@@ -74,8 +74,7 @@ impl Member {
         let (cx, offers) = (&self.cx, &self.requests.leader_transfer.offers);
         let is_unwilling = cx.config.avoids_leadership || offers.is_draining || offers.is_stopping;
         let is_unsound = self.notice().is_some()
-            || self.cluster.corruption_check.is_corrupt()
-            || self.storage.value_repair.is_stuck(cx)
+            || self.has_damaged_state()
             || cx.published.committed > cx.applied() + cx.config.limits.transfer_entries;
         if !is_unwilling && !is_unsound && (cx.leader(), cx.term()) == (Some(leader), term) {
             self.cx.send(
@@ -102,6 +101,9 @@ impl Member {
             && cx.is_leader()
             && transfer.requests.is_empty()
             && metrics::membership_is_settled(&cx.raft, &cx.state_machine.borrow());
+        if !is_ready {
+            return Vec::new();
+        }
         let is_paused = |id| {
             transfer
                 .offers
@@ -109,9 +111,9 @@ impl Member {
                 .get(&id)
                 .is_some_and(|it| cx.now < it.until)
         };
-        let others = cx.raft.voter_ids().filter(|id| is_ready && *id != cx.id);
-        others
-            .filter(|id| !is_paused(*id) && is_close(cx, *id))
+        cx.raft
+            .voter_ids()
+            .filter(|id| *id != cx.id && !is_paused(*id) && is_close(cx, *id))
             .collect()
     }
 }
