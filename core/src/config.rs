@@ -210,6 +210,7 @@ impl ValueConfig {
             finds_garbage: false,
             defragments_below: 0,
             is_urgent: true,
+            is_under_load: false,
             repaired: Vec::new(),
         }
     }

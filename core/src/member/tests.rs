@@ -115,6 +115,8 @@ struct Cluster {
     unconfirmed: Vec<u64>,
     /// For each checkpoint, whether raft waits for it.
     awaited: Vec<bool>,
+    /// Whether the last checkpoint was planned under load.
+    was_under_load: bool,
     answers: BTreeMap<u64, Result<CommandResponse, RequestError>>,
     /// The last published revision of each member.
     visible_revisions: BTreeMap<u64, i64>,
@@ -199,6 +201,7 @@ impl Cluster {
             manual_checkpoints: None,
             unconfirmed: Vec::new(),
             awaited: Vec::new(),
+            was_under_load: false,
             answers: BTreeMap::new(),
             visible_revisions: BTreeMap::new(),
             publications: BTreeMap::new(),
@@ -368,6 +371,7 @@ impl Cluster {
                 Output::Disk(DiskOp::Checkpoint(checkpoint)) => {
                     let now = self.now;
                     self.awaited.push(checkpoint.awaited);
+                    self.was_under_load = checkpoint.plan.is_under_load;
                     let about = checkpoint.description.encode();
                     let bytes = Encoder::new(checkpoint.view, &about).flatten().collect();
                     self.disks.entry(id).or_default().checkpoint = Some(bytes);

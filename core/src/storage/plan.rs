@@ -21,6 +21,8 @@ pub struct Plan {
     pub defragments_below: u64,
     /// Whether memory or a client waits for the checkpoint, so that it is written without pauses.
     pub is_urgent: bool,
+    /// Whether values arrive so fast that memory would soon wait for the checkpoint. It then has no pauses either.
+    pub is_under_load: bool,
     /// Records whose values are damaged on disk and must be written again.
     pub repaired: Vec<Record>,
 }

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use crate::files::Files;
 use crate::paced_file::{Pace, PacedFile};
 use crate::wal_error::WalError;
+use crate::wal_file::WalOptions;
 
 /// Runs the work of a [`SegmentWorker`] concurrently with WAL writes, in the order of the requests.
 pub trait Background<F: Files>: Send {
@@ -22,7 +23,7 @@ pub trait Background<F: Files>: Send {
 #[derive(Debug)]
 pub enum SegmentRequest {
     /// See [`SegmentWorker::prepare`].
-    Prepare(Filling),
+    Prepare(u64, Filling),
     /// See [`SegmentWorker::remove`].
     Remove(Vec<PathBuf>),
 }
@@ -47,20 +48,19 @@ pub struct Spare<F: Files> {
 pub struct SegmentWorker<F: Files> {
     files: Arc<F>,
     dir: PathBuf,
-    segment_bytes: u64,
     sync: bool,
     /// Segments to remove, oldest first.
     obsolete: VecDeque<PathBuf>,
 }
 
 impl<F: Files> SegmentWorker<F> {
-    /// Prepares a spare segment, with pauses because the WAL is in use. Gives up as soon as `is_stopping` returns true.
+    /// Prepares a spare of `bytes`, with pauses because the WAL is in use. Gives up as soon as `is_stopping` returns true.
     pub fn prepare(
         &self,
+        bytes: u64,
         filling: Filling,
         is_stopping: impl Fn() -> bool,
     ) -> io::Result<Spare<F>> {
-        let bytes = self.segment_bytes;
         if filling == Filling::Written {
             return self.fill(bytes, Pace::SlicesWithPauses, is_stopping);
         }
@@ -133,20 +133,22 @@ impl<F: Files> SegmentWorker<F> {
 pub(crate) struct SegmentFiles<F: Files> {
     worker: SegmentWorker<F>,
     background: Option<Box<dyn Background<F>>>,
+    /// The size of the first spare, and of each one that somebody waits for.
+    bytes_min: u64,
 }
 
 impl<F: Files> SegmentFiles<F> {
-    pub(crate) fn new(files: Arc<F>, dir: PathBuf, segment_bytes: u64, sync: bool) -> Self {
+    pub(crate) fn new(files: Arc<F>, dir: PathBuf, options: WalOptions) -> Self {
         let worker = SegmentWorker {
             files,
             dir,
-            segment_bytes,
-            sync,
+            sync: options.sync,
             obsolete: VecDeque::new(),
         };
         Self {
             worker,
             background: None,
+            bytes_min: options.spare_bytes(0),
         }
     }
 
@@ -162,13 +164,13 @@ impl<F: Files> SegmentFiles<F> {
             ..self.worker
         };
         self.background = Some(Box::new(start(worker)?));
-        self.next(Filling::Written);
+        self.next(self.bytes_min, Filling::Written);
         Ok(())
     }
 
-    /// Prepares a spare of `bytes` on this thread.
-    pub(crate) fn prepare_now(&self, bytes: u64) -> io::Result<Spare<F>> {
-        self.worker.fill(bytes, Pace::OneSync, || false)
+    /// Prepares a spare of the smallest size on this thread.
+    pub(crate) fn prepare_now(&self) -> io::Result<Spare<F>> {
+        self.worker.fill(self.bytes_min, Pace::OneSync, || false)
     }
 
     /// Takes the spare if it is ready, or waits for it if `must` is set. Call `next` once the spare has been renamed.
@@ -176,7 +178,7 @@ impl<F: Files> SegmentFiles<F> {
         match self.background.as_ref().map(|it| it.take_spare(must)) {
             Some(Some(Ok(spare))) => Ok(Some(spare)),
             // It may have failed long ago because the disk was full, so it is tried again.
-            Some(Some(Err(_))) | None => self.prepare_now(self.worker.segment_bytes).map(Some),
+            Some(Some(Err(_))) | None => self.prepare_now().map(Some),
             Some(None) if !must => Ok(None),
             Some(None) => Err(io::Error::new(
                 io::ErrorKind::TimedOut,
@@ -194,7 +196,7 @@ impl<F: Files> SegmentFiles<F> {
                 source,
                 ..
             } if source.kind() == io::ErrorKind::NotFound => {
-                self.next(Filling::Sparse);
+                self.next(self.bytes_min, Filling::Sparse);
                 Ok(())
             }
             _ => Err(error),
@@ -202,9 +204,9 @@ impl<F: Files> SegmentFiles<F> {
     }
 
     /// Starts preparing the next spare.
-    pub(crate) fn next(&self, filling: Filling) {
+    pub(crate) fn next(&self, bytes: u64, filling: Filling) {
         if let Some(background) = &self.background {
-            background.send(SegmentRequest::Prepare(filling));
+            background.send(SegmentRequest::Prepare(bytes, filling));
         }
     }
 

@@ -103,7 +103,7 @@ impl<F: Files> StoreFiles<F> {
             index, view, plan, ..
         } = checkpoint;
         // Even an urgent one is written in slices, because an fsync of the WAL must not wait for all of it.
-        let is_urgent = checkpoint.awaited || plan.is_urgent;
+        let is_urgent = checkpoint.awaited || plan.is_urgent || plan.is_under_load;
         let pace = if is_urgent {
             Pace::Slices
         } else {

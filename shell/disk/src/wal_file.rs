@@ -12,6 +12,7 @@ use metastore_core::storage::wal::{
     Encoder, Record, Replay, Replayed, SEGMENT_END_BYTES, SegmentHeader, WalIdentity, segment_end,
 };
 
+pub use self::options::WalOptions;
 use self::reopen::{interrupted_identity, reopen, sync_sealed, write_end};
 use crate::files::Files;
 use crate::segment_files::Filling;
@@ -24,6 +25,7 @@ pub use crate::wal_recovery::TornSegment;
 use crate::wal_recovery::{SealedSegment, SegmentChain, read_chain, replay_chain};
 use segment_head::SegmentHead;
 
+mod options;
 mod reopen;
 mod segment_head;
 #[cfg(test)]
@@ -55,20 +57,10 @@ pub struct Wal<F: Files> {
     /// The changes of the records that are pushed but not written.
     pending: SegmentHead,
     observer: Option<Box<dyn Fn(WrittenBatch) + Send>>,
+    /// The time of the latest write, and that of the first one that this process made to the current segment.
+    now: Duration,
+    segment_began: Option<Duration>,
     failed: bool,
-}
-
-/// The options of a WAL.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct WalOptions {
-    /// The size of prepared segments in bytes. A batch that does not fit into the current segment starts the next one.
-    pub segment_bytes: u64,
-    /// The maximum size of the first segment of a new WAL. It is smaller because startup waits for it.
-    pub first_segment_bytes_max: u64,
-    /// Whether to fsync. Without fsync nothing is durable, and a machine crash may leave the WAL unusable.
-    pub sync: bool,
-    /// The bytes of entries that [`Wal::open`] may return. See [`Replayed::is_too_long`].
-    pub replay_bytes_max: u64,
 }
 
 /// A batch that has been written, as reported to the callback of [`Wal::observe`].
@@ -110,6 +102,8 @@ struct CurrentSegment<F: Files> {
     reopened_bytes: u64,
     /// The offset from which the file is known to be sparse, unless batches have reached beyond it.
     sparse_from: Option<u64>,
+    /// The number of small batches since the last large one.
+    small_batches: u64,
     last_index: Option<u64>,
 }
 
@@ -143,15 +137,9 @@ impl<F: Files> Wal<F> {
             files.remove(&path).map_err(WalError::io("remove", &path))?;
         }
         remove_spare(&*files, dir).map_err(WalError::io("clear", dir))?;
-        let segments = SegmentFiles::new(
-            Arc::clone(&files),
-            dir.to_owned(),
-            options.segment_bytes,
-            options.sync,
-        );
-        let bytes = options.segment_bytes.min(options.first_segment_bytes_max);
+        let segments = SegmentFiles::new(Arc::clone(&files), dir.to_owned(), options);
         let spare = segments
-            .prepare_now(bytes)
+            .prepare_now()
             .map_err(WalError::io("prepare a segment in", dir))?;
         let header = SegmentHeader {
             identity,
@@ -176,6 +164,8 @@ impl<F: Files> Wal<F> {
             head: SegmentHead::default(),
             pending: SegmentHead::default(),
             observer: None,
+            now: Duration::ZERO,
+            segment_began: None,
             failed: false,
         })
     }
@@ -215,12 +205,7 @@ impl<F: Files> Wal<F> {
         if let Some(end) = unfinished {
             write_end(&*files, dir, &end, options.sync)?;
         }
-        let segments = SegmentFiles::new(
-            Arc::clone(&files),
-            dir.to_owned(),
-            options.segment_bytes,
-            options.sync,
-        );
+        let segments = SegmentFiles::new(Arc::clone(&files), dir.to_owned(), options);
         let next_batch = last.next_batch;
         let current = reopen(&*files, last, options)?;
         let head = SegmentHead {
@@ -244,6 +229,8 @@ impl<F: Files> Wal<F> {
             head,
             pending: SegmentHead::default(),
             observer: None,
+            now: Duration::ZERO,
+            segment_began: None,
             failed: false,
         };
         // A start does not wait for a new segment.
@@ -279,6 +266,12 @@ impl<F: Files> Wal<F> {
             }
         }
         Ok(())
+    }
+
+    /// Sets the time of the following writes, from any fixed origin. It affects only the size of segments.
+    pub(crate) fn set_time(&mut self, now: Duration) {
+        self.now = now;
+        self.segment_began.get_or_insert(now);
     }
 
     /// The size of the pending batch in bytes. An empty batch has 32.
@@ -383,11 +376,18 @@ impl<F: Files> Wal<F> {
         self.write_batch()
     }
 
-    /// Writes zeros ahead of a small batch in a sparse segment, so that fsyncs are fast again when a burst has ended.
+    /// Writes zeros ahead of small batches in a sparse segment, so that fsyncs are fast again when a burst has ended.
     fn fill_ahead(&mut self) -> Result<(), WalError> {
         let (from, large) = (self.needed_bytes(), self.large_batch_bytes());
         let current = &mut self.current;
-        if current.sparse_from.is_some_and(|it| it < from) && from - current.end < large / 2 {
+        let is_small = from - current.end < large / 2;
+        current.small_batches = if is_small {
+            current.small_batches + 1
+        } else {
+            0
+        };
+        if current.sparse_from.is_some_and(|it| it < from) && current.small_batches >= QUIET_BATCHES
+        {
             let to = current.prepared.min(from + large);
             current.sparse_from = Some(to);
             let written = self
@@ -471,12 +471,16 @@ impl<F: Files> Wal<F> {
         });
         let average_bytes = old.end / (self.next_batch - old.header.first_batch);
         self.next_batch += 2;
-        self.segments
-            .next(if average_bytes < self.large_batch_bytes() {
-                Filling::Written
-            } else {
-                Filling::Sparse
-            });
+        let filling = match average_bytes < self.large_batch_bytes() {
+            true => Filling::Written,
+            false => Filling::Sparse,
+        };
+        let began = self.segment_began.replace(self.now).unwrap_or_default();
+        let millis = self.now.saturating_sub(began).as_millis().max(1);
+        let wanted = old.end * SEGMENT_MILLIS / u64::try_from(millis).unwrap_or(u64::MAX);
+        // A much larger spare would not be ready by the time that the new segment is full.
+        let bytes = wanted.min(2 * self.current.prepared);
+        self.segments.next(self.options.spare_bytes(bytes), filling);
         Ok(())
     }
 
@@ -555,6 +559,7 @@ fn name_segment<F: Files>(
         full_at: spare.bytes,
         reopened_bytes: 0,
         sparse_from: (spare.filling == Filling::Sparse).then_some(0),
+        small_batches: 0,
         last_index: None,
     })
 }
@@ -577,20 +582,13 @@ fn write_durably<F: Files>(
     }
 }
 
-impl Default for WalOptions {
-    fn default() -> WalOptions {
-        WalOptions {
-            segment_bytes: 64 << 20,
-            first_segment_bytes_max: 1 << 20,
-            sync: true,
-            replay_bytes_max: u64::MAX,
-        }
-    }
-}
-
+/// For how long a segment should last at the rate at which the last one was filled. A rotation costs three more fsyncs.
+const SEGMENT_MILLIS: u64 = 60_000;
 /// From this average size of a batch on, the next segment is sparse.
 const LARGE_BATCH_BYTES: u64 = 128 << 10;
-/// How many times its size a segment may grow while the next one is prepared.
+/// This many small batches in a row end a burst. Single ones are common during it.
+const QUIET_BATCHES: u64 = 3;
+/// To how many times the largest size a segment may grow while the next one is prepared.
 const GROWTH_MAX: u64 = 4;
 /// By how much it grows at a time, so that not every batch costs another sync.
 const GROWTH_STEP_BYTES: u64 = 1 << 20;

@@ -57,6 +57,7 @@ impl<F: Files> WalWriter<F> {
     ) -> Result<(), WalError> {
         assert!(ticket > self.last_ticket, "tickets grow");
         self.last_ticket = ticket;
+        self.wal.set_time(now);
         let due = if sync {
             now
         } else {

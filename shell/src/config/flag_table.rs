@@ -192,7 +192,7 @@ pub const SECTIONS: &[(&str, &[Flag])] = &[
         flag("initial-election-tick-advance", Bool, "true", Inert("the first election is not timed by ticks"), "Shorten the wait for the first election."),
         flag("pre-vote", Bool, "true", Supported, "Check that an election can be won before starting it (raft pre-vote)."),
         flag("quota-backend-bytes", Signed(i64::MIN, i64::MAX), "0", Supported, "Space quota of the store, in bytes; 0 means 2 GiB, and a negative value means no quota."),
-        flag("value-memory-bytes", Signed(-1, i64::MAX), "-1", Supported, "Memory budget for values, in bytes; the others are read from disk. -1 means 1/32 of the memory limit, and at most 256 MiB. Not in etcd."),
+        flag("value-memory-bytes", Signed(-1, i64::MAX), "-1", Supported, "Memory budget for values, in bytes; the others are read from disk. -1 means 1/32 of the memory limit, and at most 128 MiB. Not in etcd."),
         flag("backend-bbolt-freelist-type", Text, "map", BBOLT, "Free list of etcd's storage."),
         flag("backend-batch-interval", Duration, "0s", BBOLT, "Longest time before etcd's storage commits a batch."),
         flag("backend-batch-limit", SIGNED_COUNT, "0", BBOLT, "Most operations before etcd's storage commits a batch."),

@@ -33,10 +33,11 @@ impl<F: Files> SegmentThread<F> {
         let thread = background::spawn("wal-segments", move || {
             for request in received {
                 match request {
-                    SegmentRequest::Prepare(filling) => {
+                    SegmentRequest::Prepare(bytes, filling) => {
                         // An error means that the WAL is closed.
-                        let _ = prepared
-                            .send(worker.prepare(filling, || stopping.load(Ordering::Relaxed)));
+                        let _ = prepared.send(
+                            worker.prepare(bytes, filling, || stopping.load(Ordering::Relaxed)),
+                        );
                     }
                     SegmentRequest::Remove(paths) => worker.remove(paths),
                 }

@@ -84,7 +84,7 @@ impl MemoryBudget {
     /// The disk space for two more WAL segments, for one round of collection, and for the WAL of the unwritten values.
     pub(crate) fn disk_reserve_bytes(&self) -> u64 {
         2 * (self.log_bytes + self.values.file_bytes)
-            + self.values.budget_bytes.min(VALUE_BYTES_MAX)
+            + self.values.budget_bytes.min(2 * VALUE_BYTES_MAX)
     }
 
     fn with_value_bytes(self, asked: Option<u64>) -> Self {
@@ -166,7 +166,8 @@ pub fn index_bytes_max() -> u64 {
 }
 
 /// The largest default budget for values. The page cache holds the others almost as well, and the kernel can reclaim it.
-const VALUE_BYTES_MAX: u64 = 256 << 20;
+/// Values can take up to twice their budget, because the view of a running checkpoint retains those that are evicted.
+const VALUE_BYTES_MAX: u64 = 128 << 20;
 
 /// Bytes of a server without data but with some clients.
 const PROGRAM_BYTES: u64 = 64 << 20;

@@ -117,7 +117,7 @@ impl Disk {
             wal: WalOptions {
                 replay_bytes_max: u64::MAX,
                 segment_bytes: segment_bytes as u64,
-                first_segment_bytes_max: [512, u64::MAX][rng.index(2)],
+                segment_bytes_min: [512, u64::MAX][rng.index(2)],
                 sync: true,
             },
             batch: BatchLimits {

@@ -18,6 +18,9 @@ use crate::storage::plan::Plan;
 /// each further failure, up to the second number of times.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 const RETRY_DOUBLINGS_MAX: u32 = 2;
+/// For how long a member counts as under load after unwritten values have filled half of their budget. Their amount at
+/// the start of a checkpoint does not tell, because it is lowest when apply has just waited for the previous one.
+const LOAD_TIME: Duration = Duration::from_secs(2);
 
 /// Tracks the last checkpoint and what has changed since.
 #[derive(Default)]
@@ -38,6 +41,8 @@ pub(crate) struct Checkpoints {
     durable: Option<u64>,
     dropped: Option<u64>,
     retry_at: Option<Duration>,
+    /// See [`LOAD_TIME`].
+    under_load_until: Duration,
     /// [`Store::removed_bytes`] when a checkpoint last looked for garbage.
     collected_bytes: u64,
     /// The tokens of the clients that have asked to defragment since the current defragmentation began.
@@ -117,6 +122,9 @@ impl Checkpoints {
         match &result {
             Ok(Some(files)) => {
                 let mut data = cx.state_machine.borrow_mut();
+                if has_many_unwritten(cx, data.state.kv()) {
+                    self.under_load_until = cx.now + LOAD_TIME;
+                }
                 data.state.kv_mut().set_files(Arc::clone(files));
                 data.state
                     .kv_mut()
@@ -279,6 +287,7 @@ impl Checkpoints {
             is_urgent: std::mem::take(&mut self.has_broken_file)
                 || has_many_unwritten(cx, kv)
                 || self.defragmentation.is_some(),
+            is_under_load: cx.now < self.under_load_until,
             repaired: kv.residency.repaired.values().cloned().collect(),
             ..cx.config.values.plan()
         }

@@ -140,3 +140,27 @@ fn a_dropped_member_frees_its_state() {
     assert!(machine_data.upgrade().is_none(), "its state");
     assert!(outbox.upgrade().is_none(), "its messages");
 }
+
+#[test]
+fn collection_has_no_pauses_soon_after_values_have_filled_their_budget() {
+    let (mut cluster, mut config) = (Cluster::new(0), settings(1, 1, 0));
+    config.values = crate::config::ValueConfig::with_budget(0);
+    cluster.manual_checkpoints = Some(1);
+    cluster.start_with(config);
+    cluster.pass(Duration::from_secs(3));
+    cluster.put(1, 1, "k");
+    for (seconds, is_under_load) in [(5, true), (1, true), (2, false)] {
+        cluster.pass(Duration::from_secs(seconds));
+        let files = crate::mvcc::FileSet {
+            is_unfinished: true,
+            ..Default::default()
+        };
+        let written = Input::Checkpointed {
+            index: cluster.unconfirmed.pop().expect("a checkpoint"),
+            result: Ok(1),
+            files: Some(files.into()),
+        };
+        cluster.handle(1, written);
+        assert_eq!(cluster.was_under_load, is_under_load, "{seconds}");
+    }
+}

@@ -87,6 +87,7 @@ pub(super) fn reopen<F: Files>(
         full_at: file_bytes.min(options.segment_bytes),
         reopened_bytes: length,
         sparse_from: None,
+        small_batches: 0,
         last_index,
     })
 }

@@ -8,6 +8,8 @@ use crate::files::RealFiles;
 use crate::files::faulty::{Fault, FaultyFiles};
 use crate::segment_files::list_segments;
 
+mod sizes;
+
 const IDENTITY: WalIdentity = WalIdentity {
     cluster_id: 7,
     member_id: 9,
@@ -16,7 +18,7 @@ const IDENTITY: WalIdentity = WalIdentity {
 const SMALL: WalOptions = WalOptions {
     replay_bytes_max: u64::MAX,
     segment_bytes: 2048,
-    first_segment_bytes_max: 2048,
+    segment_bytes_min: 2048,
     sync: true,
 };
 
@@ -286,7 +288,7 @@ fn a_torn_tail_is_cut_and_overwritten() {
         dir.path(),
         WalOptions {
             segment_bytes: 8192,
-            first_segment_bytes_max: 8192,
+            segment_bytes_min: 8192,
             ..SMALL
         },
     );

@@ -20,7 +20,7 @@ const IDENTITY: WalIdentity = WalIdentity {
 const OPTIONS: WalOptions = WalOptions {
     replay_bytes_max: u64::MAX,
     segment_bytes: 2048,
-    first_segment_bytes_max: 2048,
+    segment_bytes_min: 2048,
     sync: false,
 };
 

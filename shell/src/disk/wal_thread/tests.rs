@@ -19,7 +19,7 @@ const IDENTITY: WalIdentity = WalIdentity {
 const OPTIONS: WalOptions = WalOptions {
     replay_bytes_max: u64::MAX,
     segment_bytes: 1 << 16,
-    first_segment_bytes_max: 1 << 16,
+    segment_bytes_min: 1 << 16,
     sync: true,
 };
 const LONG: Duration = Duration::from_secs(3600);

@@ -8,11 +8,11 @@ use metastore_test_support::{
     connection::single_threaded_runtime,
 };
 
-/// Enough for the first segment of the log, which may grow while the next is prepared, but not for the next.
-const FILE_SIZE_MAX: u64 = 8 << 20;
+/// Enough for the smallest segments, to which the WAL falls back when it cannot prepare larger ones.
+const FILE_SIZE_MAX: usize = 1 << 20;
 
-/// Enough values to exceed that.
-const VALUES_MAX: usize = 100;
+/// These values fill several segments. One that fits into no file follows them.
+const VALUES: usize = 40;
 const VALUE_BYTES: usize = 100_000;
 
 /// The member with the full disk.
@@ -34,20 +34,20 @@ fn a_leader_with_a_full_disk_exits_and_another_one_leads() {
 
 fn one_disk_is_full(which: Full) {
     let mut cluster = Cluster::of(3, &[]);
-    cluster.members[0].limit_file_size(Some(FILE_SIZE_MAX));
+    cluster.members[0].limit_file_size(Some(FILE_SIZE_MAX as u64));
     cluster.start();
     single_threaded_runtime().block_on(async {
         lead(&cluster, which == Full::Leader).await;
-        let value = "v".repeat(VALUE_BYTES);
         let healthy = [1, 2];
         let mut acknowledged = Vec::new();
-        for number in 0..VALUES_MAX {
+        let sizes = [VALUE_BYTES; VALUES].into_iter().chain([FILE_SIZE_MAX]);
+        for (number, bytes) in sizes.enumerate() {
             if !cluster.members[0].is_running() {
                 break;
             }
             let key = format!("k{number}");
             // A put without a response may be committed or not, so it is not checked.
-            if put(&cluster.members[1 + number % 2], &key, &value)
+            if put(&cluster.members[1 + number % 2], &key, &"v".repeat(bytes))
                 .await
                 .is_ok()
             {

@@ -43,8 +43,8 @@ impl SegmentQueue {
         let state = &mut *self.state();
         for request in state.requests.drain(..) {
             match request {
-                SegmentRequest::Prepare(filling) => {
-                    state.spare = Some(state.worker.prepare(filling, || false))
+                SegmentRequest::Prepare(bytes, filling) => {
+                    state.spare = Some(state.worker.prepare(bytes, filling, || false))
                 }
                 SegmentRequest::Remove(paths) => state.worker.remove(paths),
             }

@@ -188,7 +188,7 @@ fn a_torn_tail_whose_removal_was_not_synced_does_not_come_back() {
     let votes = |bytes: usize| vec![vote.clone(); bytes / vote.encoded_len()];
     for seed in 0..3000 {
         let mut disk = Disk::new(1, 4096, Rng::new(seed, "disk"));
-        disk.settings.wal.first_segment_bytes_max = 4096;
+        disk.settings.wal.segment_bytes_min = 4096;
         disk.settings.batch.bytes_max = usize::MAX;
         start(&mut disk);
         disk.write(Duration::ZERO, 1, votes(3000), true);
