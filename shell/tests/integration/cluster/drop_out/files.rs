@@ -11,11 +11,11 @@ use crate::identity_of;
 
 const SEGMENT: &str = "member/wal/0000000000000001.wal";
 
-/// A single member with a checkpoint.
-async fn start() -> (ServerProcess, JsonClient) {
+/// A single member with a checkpoint. Without large values, its WAL stays in [`SEGMENT`].
+async fn start(large_values: usize) -> (ServerProcess, JsonClient) {
     let mut server = ServerProcess::metastore(&[]);
     server.start();
-    put_large(&server, 0..2).await.unwrap();
+    put_large(&server, 0..large_values).await.unwrap();
     let client = JsonClient::new(&server.client_url());
     client.ok("Defragment", json!({})).await;
     (server, client)
@@ -31,7 +31,7 @@ fn files(server: &ServerProcess, extension: &str) -> Vec<PathBuf> {
 
 #[tokio::test]
 async fn a_single_member_without_its_directory_refuses_writes_and_still_saves_a_snapshot() {
-    let (server, client) = start().await;
+    let (server, client) = start(2).await;
     client.ok("LeaseGrant", json!({"ID": 7, "TTL": 60})).await;
     let root = client.enable_auth().await;
     fs::remove_dir_all(server.data_dir()).unwrap();
@@ -58,7 +58,7 @@ async fn a_single_member_without_its_directory_refuses_writes_and_still_saves_a_
 
 #[tokio::test]
 async fn a_member_notices_each_file_that_is_moved_and_goes_on_when_it_is_back() {
-    let (server, _) = start().await;
+    let (server, _) = start(0).await;
     let moved = server.data_dir().with_file_name("moved");
     for name in [
         "member/identity",
@@ -82,11 +82,11 @@ async fn a_member_notices_files_that_are_emptied_or_replaced_by_a_copy() {
         ("member/identity", "it is empty"),
         (SEGMENT, "is gone or empty"),
     ] {
-        let (server, _) = start().await;
+        let (server, _) = start(0).await;
         fs::write(server.data_dir().join(name), "").unwrap();
         reports(&server, problem).await;
     }
-    let (server, _) = start().await;
+    let (server, _) = start(0).await;
     let (segment, copy) = (
         server.data_dir().join(SEGMENT),
         server.data_dir().join("copy"),
@@ -99,7 +99,7 @@ async fn a_member_notices_files_that_are_emptied_or_replaced_by_a_copy() {
 
 #[tokio::test]
 async fn checkpoints_and_value_files_that_are_lost_are_written_again() {
-    let (mut server, client) = start().await;
+    let (mut server, client) = start(2).await;
     let hash = client.ok("HashKV", json!({})).await["hash"].clone();
     // Value files twice, so that a pass of the scrub cannot be the reason.
     for (extension, length) in [
