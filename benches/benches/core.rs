@@ -2,13 +2,7 @@
 //!
 //! `cargo x bench core` measures the times. `cargo x bench core -- memory <sequential|random>` stores a million 16-byte
 //! keys with 256-byte values in a separate process, and prints the memory that they use.
-//!
-//! A key that was put once should take 364 to 374 bytes, counted in mimalloc's block sizes:
-//!
-//! - 320 for the record: 8 for the reference count, 32 for the header, 16 for the key, 256 for the value, and 8 unused
-//! - 20 to 30 for its share of a leaf
-//! - 6 for its share of the map of leaves
-//! - 18 for its event and its share of the event log's map
+//! `core/src/mvcc/footprint.rs` lists its parts.
 
 use std::alloc::{GlobalAlloc, Layout};
 use std::hint::black_box;
@@ -42,13 +36,13 @@ unsafe impl GlobalAlloc for CountingAllocator {
         ALLOCATIONS.fetch_add(1, Ordering::Relaxed);
         LIVE.fetch_add(layout.size() as u64, Ordering::Relaxed);
         // SAFETY: the caller's promises are passed on.
-        unsafe { mimalloc::MiMalloc.alloc(layout) }
+        unsafe { metastore_allocator::Allocator.alloc(layout) }
     }
 
     unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
         LIVE.fetch_sub(layout.size() as u64, Ordering::Relaxed);
         // SAFETY: the caller's promises are passed on.
-        unsafe { mimalloc::MiMalloc.dealloc(block, layout) }
+        unsafe { metastore_allocator::Allocator.dealloc(block, layout) }
     }
 
     unsafe fn realloc(&self, block: *mut u8, layout: Layout, size: usize) -> *mut u8 {
@@ -56,7 +50,7 @@ unsafe impl GlobalAlloc for CountingAllocator {
         LIVE.fetch_add(size as u64, Ordering::Relaxed);
         LIVE.fetch_sub(layout.size() as u64, Ordering::Relaxed);
         // SAFETY: the caller's promises are passed on.
-        unsafe { mimalloc::MiMalloc.realloc(block, layout, size) }
+        unsafe { metastore_allocator::Allocator.realloc(block, layout, size) }
     }
 }
 

@@ -233,7 +233,7 @@ pub(crate) struct Compare {
     /// Number of keys in the large store, and number of keys that a member misses in the catch-up test
     #[arg(long)]
     pub(crate) keys: Option<u64>,
-    /// The memory limit of each server in the storage suite, in MiB
+    /// The memory limit of each server in the storage and memory suites, in MiB
     #[arg(long, value_name = "MIB", default_value_t = 1024)]
     pub(crate) memory_limit: u64,
     /// Number of leader kills, and of leader transfers, in the cluster suite. The default is 100, or 10 with --quick
@@ -280,6 +280,8 @@ pub(crate) enum SuiteName {
     Kubernetes,
     /// A store of 8 kB values under --memory-limit: memory, disk, restart, cold reads; needs the right to create cgroups
     Storage,
+    /// Three members under --memory-limit, filled with small keys, then listed, restarted and rewritten; needs cgroups too
+    Memory,
     /// Clusters behind distant, narrow and one-way links; fails if a leader changes or a request fails
     Network,
     /// Clusters of three members that are idle, lightly loaded, or have a single client

@@ -24,6 +24,7 @@ mod cluster_suite;
 mod kubernetes_suite;
 pub(crate) mod kv_suite;
 mod light_suite;
+mod memory_suite;
 mod network_suite;
 pub(crate) mod server;
 mod storage_suite;
@@ -66,6 +67,9 @@ pub(crate) fn compare(options: &Compare) -> io::Result<bool> {
     }
     if options.suite == SuiteName::Storage {
         comparison.storage_suite(options, directory.path(), selected)?;
+    }
+    if options.suite == SuiteName::Memory {
+        comparison.memory_suite(options, directory.path(), selected)?;
     }
     if options.suite == SuiteName::WatchCache {
         comparison.watch_cache_suite(options, directory.path(), selected)?;

@@ -87,6 +87,18 @@ pub struct MemoryShares {
     pub log_bytes: usize,
 }
 
+/// How near a process is to its memory limit, by what it really uses.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum MemoryPressure {
+    /// There is room.
+    #[default]
+    Low,
+    /// The member frees what the quota does not count.
+    High,
+    /// Puts also wait while the member is freeing memory.
+    Critical,
+}
+
 impl MemoryShares {
     /// Whether a store has so many values in memory that it must not take more.
     pub(crate) fn is_exceeded_by(&self, store: &Store) -> bool {

@@ -202,6 +202,7 @@ impl Member {
             Input::DiskRoom(room) => self.cluster.drop_out.handle_room(room),
             Input::DiskFault(fault) => self.cluster.drop_out.handle_fault(fault),
             Input::Memory(shares) => self.handle_memory(shares),
+            Input::MemoryPressure(pressure) => self.storage.eviction.pressure = pressure,
             Input::LogRoom(bytes) => self.storage.log_compaction.set_room(bytes),
             Input::BrokenFile => self.storage.checkpoints.handle_broken_file(),
             Input::LockCallEnded { call, end } => self.requests.lock_keys.handle_end(cx, call, end),
@@ -264,7 +265,9 @@ impl Member {
                 break;
             }
         }
-        self.storage.snapshot_install.poll(&self.cx);
+        if self.storage.snapshot_install.poll(&self.cx) && !self.is_stopped {
+            return self.stop(Stop::LoadsSnapshot);
+        }
         self.storage.checkpoints.poll(&mut self.cx);
         let is_freeing = self.storage.checkpoints.is_running()
             || self.storage.background_compaction.is_running();
@@ -296,7 +299,9 @@ impl Member {
         self.cx.executor.run_until_idle(self.cx.now);
         let finished = self.requests.proposals.take_raft_results(&mut self.cx);
         self.flush_outbox();
-        self.storage.eviction.poll(&self.cx);
+        self.storage
+            .eviction
+            .poll(&self.cx, &self.storage.checkpoints);
         self.handle_raft_status();
         self.poll_peer_directories();
         self.respond_to_proposals(finished);

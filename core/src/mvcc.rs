@@ -18,6 +18,7 @@ mod compaction;
 mod crc;
 pub mod event_log;
 pub mod events;
+pub(crate) mod footprint;
 mod hash;
 pub mod history;
 pub mod keyspace;
@@ -26,6 +27,7 @@ pub mod operations;
 mod prefix_sizes;
 pub(crate) mod range;
 pub mod record;
+mod repack;
 pub mod response;
 mod retained;
 pub mod store;
@@ -55,7 +57,6 @@ pub use usage::INLINE_BYTES_MAX;
 pub use values::file_set::{Damage, FileSet, ValueError, Wait};
 pub use view::View;
 
-pub(crate) use usage::evictable_bytes;
 pub(crate) use view::NEVER_COMPACTED;
 
 use metastore_proto::etcdserverpb::ResponseHeader;

@@ -13,7 +13,7 @@ use std::cell::Cell;
 pub enum Size {
     /// Keys in a leaf of the keyspace. At least 2, so that a leaf can be split.
     LeafKeys,
-    /// Records in a chunk of a key's history. At least 2, because the first chunk starts with two records.
+    /// Records in a chunk of a key's history. At least 3, because the first chunk starts with three records.
     ChunkRecords,
     /// Revisions in a block of the event log.
     BlockRevisions,
@@ -41,6 +41,10 @@ pub enum Size {
     SortWindowsBytes,
     /// Terms of its own leadership that a member remembers.
     LedTerms,
+    /// Bytes of a member's state and an incoming snapshot that may be in memory together.
+    TwoStatesBytes,
+    /// Bytes that an old view may keep alive under memory pressure.
+    PinnedBytes,
 }
 
 impl Size {
@@ -127,4 +131,4 @@ thread_local! {
 
 /// The number of sizes.
 #[cfg(feature = "simulation")]
-pub const SIZES: usize = Size::LedTerms as usize + 1;
+pub const SIZES: usize = Size::PinnedBytes as usize + 1;

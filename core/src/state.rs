@@ -81,6 +81,8 @@ pub struct StateView {
     pub kv: View,
     /// The approximate size of the keys in bytes, excluding leases. See [`Store::bytes_in_use`].
     pub bytes_in_use: u64,
+    /// See [`Store::peak_bytes`].
+    pub peak_bytes: u64,
     /// The leases with their keys.
     pub leases: Leases,
     /// The users and roles.
@@ -252,6 +254,7 @@ impl State {
             Request::Txn(txn) => self.perform_txn(txn, changes, with_response),
             Request::Compact(compact) => {
                 let response = self.kv.compact(compact)?;
+                self.reduce_credit();
                 Ok(CommandResponse::Compact {
                     response,
                     physical: compact.physical,
@@ -359,7 +362,7 @@ impl State {
         let is_changed = before.is_none_or(|it| it.member_list != list);
         self.cluster
             .update_desired_list(list, is_changed, &self.members, &self.learners);
-        self.cluster.raise_version(&self.members);
+        self.raise_version();
         self.update_limits();
         Ok(CommandResponse::MemberAnnounced)
     }
@@ -427,7 +430,7 @@ impl State {
             Arc::make_mut(&mut self.removed).extend(ids);
             self.cluster.unchecked.retain(|id| !ids.contains(id));
             self.cluster.absent.retain(|id| !ids.contains(id));
-            self.cluster.raise_version(&self.members);
+            self.raise_version();
         }
     }
 
@@ -500,6 +503,7 @@ impl State {
             applied: self.applied.unwrap_or(0),
             kv: self.kv.view(),
             bytes_in_use: self.kv.bytes_in_use(),
+            peak_bytes: self.kv.peak_bytes(),
             leases: self.kv.leases().clone(),
             auth: Arc::clone(&self.auth),
             cluster: self.cluster.clone(),

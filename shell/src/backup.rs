@@ -11,10 +11,12 @@ mod s3;
 use std::hash::{BuildHasher, RandomState};
 use std::io;
 use std::path::{Path, PathBuf};
+use std::pin::pin;
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, ensure};
+use anyhow::{Result, anyhow, ensure};
 use chrono::Utc;
+use futures_util::future::{Either, select};
 use metastore_core::backup::{Clocks, MemberState, NewSeries, Plan, Policy, Step, Writer};
 use metastore_core::etcd_snapshot::LeaseTime;
 use metastore_core::mvcc::View;
@@ -26,6 +28,7 @@ use self::location::Location;
 use crate::config::Config;
 use crate::member::driver::Readiness;
 use crate::member::handle::MemberHandle;
+use crate::memory::pressure;
 use crate::snapshot::stream::{self, Selection};
 use crate::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use crate::{background, metrics};
@@ -63,6 +66,8 @@ pub(crate) struct Backups {
     unready: PendingReadiness,
     /// The first view of each compaction. It still has the revisions that the next file of changes may need.
     compactions: Receiver<View>,
+    /// Those that have been taken from `compactions` during a pause.
+    views: Vec<View>,
     /// The sending end of `compactions`, if changes are backed up.
     pub(crate) compaction_sender: Option<SyncSender<View>>,
 }
@@ -111,6 +116,7 @@ impl Backups {
             started: Instant::now(),
             unready: None,
             compactions,
+            views: Vec::new(),
             compaction_sender: config.changes_interval.map(|_| sender),
         }))
     }
@@ -131,7 +137,12 @@ impl Backups {
     async fn run(mut self, member: &MemberHandle) {
         let mut retry_pause = RETRY_PAUSE;
         loop {
-            let pause = match self.write_due(member).await {
+            let needed = member.needs_memory_of(&member.published().view);
+            let written = match select(pin!(self.write_due(member)), pin!(needed)).await {
+                Either::Left((written, _)) => written,
+                Either::Right(_) => Err(anyhow!("the member needed its memory after a compaction")),
+            };
+            let pause = match written {
                 Ok(pause) => {
                     retry_pause = RETRY_PAUSE;
                     pause
@@ -149,13 +160,28 @@ impl Backups {
                 }
             };
             self.report();
-            tokio::time::sleep(pause.min(PAUSE_MAX)).await;
+            self.pause(member, pause.min(PAUSE_MAX)).await;
         }
+    }
+
+    /// Drops the views of compactions meanwhile if the member needs their memory. The next backup is then a whole snapshot.
+    async fn pause(&mut self, member: &MemberHandle, time: Duration) {
+        let end = Instant::now() + time;
+        while self.changes_interval.is_some() && Instant::now() + pressure::INTERVAL < end {
+            let released_bytes_min = member.published().released_bytes_min;
+            self.views.extend(self.compactions.try_iter());
+            self.views
+                .retain(|it| it.released_bytes() >= released_bytes_min);
+            self.views.truncate(COMPACTIONS_MAX);
+            tokio::time::sleep(pressure::INTERVAL).await;
+        }
+        tokio::time::sleep_until(end.into()).await;
     }
 
     /// Returns the pause until the next call.
     async fn write_due(&mut self, member: &MemberHandle) -> Result<Duration> {
-        let mut views: Vec<_> = self.compactions.try_iter().collect();
+        let mut views = std::mem::take(&mut self.views);
+        views.extend(self.compactions.try_iter());
         if !self.is_listed {
             self.read_folder().await?;
         }

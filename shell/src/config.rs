@@ -113,6 +113,8 @@ pub struct Config {
     pub strict_reconfig_check: bool,
     /// Keep the data, and make this member the only member of its cluster.
     pub force_new_cluster: bool,
+    /// Whether this member has restarted itself on the same data. Such a start never forces a new cluster.
+    pub has_resumed: bool,
     /// Promote learners that have caught up.
     pub auto_promote_learners: bool,
     /// Hand the leadership to a member without this setting, whenever one is in sync.

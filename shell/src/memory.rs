@@ -4,6 +4,7 @@
 //! `memory.high` also counts as a limit, because the kernel throttles a process above it until it barely runs.
 
 mod budget;
+pub(crate) mod pressure;
 
 use std::fmt;
 use std::path::{Component, Path, PathBuf};
@@ -43,6 +44,11 @@ impl fmt::Display for LimitSource {
 }
 
 impl MemoryLimit {
+    /// Whether it counts what is mapped, such as whole stacks and the arenas that mimalloc reserves 128 MiB at a time.
+    fn counts_mappings(&self) -> bool {
+        matches!(self.source, LimitSource::AddressSpace | LimitSource::Data)
+    }
+
     /// The bytes of it that can be filled.
     fn usable(&self) -> u64 {
         match self.source {

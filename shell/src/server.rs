@@ -170,7 +170,7 @@ pub enum Stopped {
     /// This member is in the state `auto`, and was removed, has confirmed damage, or has yielded without writes of its own.
     /// Start a new process, and pass this to [`Server::start`].
     Rejoins(Owner),
-    /// This member has yielded to a force that does not count. Start a new process.
+    /// This member has yielded to a force that does not count, or must load a snapshot. Start a new process.
     Resumes,
     /// The member's data do not fit its cluster: it has lost data, its leader lacks data, or the data are from a newer
     /// release. The text says what to do.

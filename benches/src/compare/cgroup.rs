@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::{fs, io};
 
 /// A control group below that of this process. It is removed when this is dropped.
@@ -24,7 +25,9 @@ impl Cgroup {
         if limit == "memory.max" && parent != Path::new(root) {
             parent.pop();
         }
-        let group = Self(parent.join(format!("metastore-bench-{}", std::process::id())));
+        static COUNT: AtomicU32 = AtomicU32::new(0);
+        let number = COUNT.fetch_add(1, Ordering::Relaxed);
+        let group = Self(parent.join(format!("metastore-bench-{}-{number}", std::process::id())));
         let created = fs::create_dir(&group.0)
             .and_then(|()| fs::write(group.0.join(limit), bytes.to_string()));
         created.map_err(|error| {

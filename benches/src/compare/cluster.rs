@@ -26,8 +26,9 @@ pub(crate) struct Cluster {
 }
 
 struct Member {
-    config: ServerConfig,
+    /// It is dropped first, because a cgroup with a process cannot be removed.
     server: Option<Server>,
+    config: ServerConfig,
 }
 
 /// Results of a measurement on a cluster.
@@ -171,12 +172,12 @@ impl Cluster {
         Ok(())
     }
 
-    fn running(&mut self) -> impl Iterator<Item = &mut Server> {
+    pub(super) fn running(&mut self) -> impl Iterator<Item = &mut Server> {
         self.members.iter_mut().filter_map(|it| it.server.as_mut())
     }
 }
 
-const NAMES: [&str; 3] = ["m1", "m2", "m3"];
+pub(super) const NAMES: [&str; 3] = ["m1", "m2", "m3"];
 
 const TIMEOUT: Duration = Duration::from_secs(300);
 const POLL: Duration = Duration::from_millis(5);

@@ -35,6 +35,7 @@ pub(crate) fn rows(name: SuiteName) -> &'static [Row] {
         | SuiteName::Light
         | SuiteName::WatchCache
         | SuiteName::Storage
+        | SuiteName::Memory
         | SuiteName::Network => &[],
     }
 }

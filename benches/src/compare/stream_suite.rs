@@ -62,6 +62,7 @@ pub(super) fn of(name: SuiteName) -> Vec<Scenario> {
         | SuiteName::Light
         | SuiteName::WatchCache
         | SuiteName::Storage
+        | SuiteName::Memory
         | SuiteName::Network => Vec::new(),
         SuiteName::Watch => WATCH.to_vec(),
         SuiteName::Lease => LEASE.to_vec(),

@@ -187,6 +187,7 @@ fn describe(input: &Input, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         Input::DiskRoom(room) => write!(f, "{room:?}"),
         Input::DiskFault(fault) => write!(f, "the fault of the disks is {fault:?}"),
         Input::Memory(shares) => write!(f, "{shares:?}"),
+        Input::MemoryPressure(pressure) => write!(f, "the memory pressure is {pressure:?}"),
         Input::LogRoom(bytes) => write!(f, "the disk has room for {bytes} bytes of entries"),
         Input::BrokenFile => write!(f, "a file of the store is broken"),
         Input::Draining(is_draining) => write!(f, "draining: {is_draining}"),

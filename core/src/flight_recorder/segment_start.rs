@@ -88,7 +88,7 @@ impl Base {
             store
                 .view
                 .histories(KeyRange::ALL)
-                .filter_map(|it| History::from_records(it.iter().cloned().collect()))
+                .filter_map(|it| History::from_records(&mut it.iter().cloned().collect()))
                 .for_each(|it| keyspace.push(it));
             store.view.keyspace = keyspace.finish();
         }

@@ -8,7 +8,7 @@ use crate::api::lock::LockCallEnd;
 use crate::api::request::ClientRequest;
 use crate::api::standing::{Answer, Question};
 use crate::api::trouble::Trouble;
-use crate::config::MemoryShares;
+use crate::config::{MemoryPressure, MemoryShares};
 use crate::mvcc::{FileSet, Record, Store};
 use crate::raft::disk_op::DiskReply;
 use crate::raft::{PeerMessage, RecoveredLog};
@@ -109,6 +109,8 @@ pub enum Input {
     PeerGone(u64),
     /// Whether this member is being drained, whenever that may have changed. It then accepts no offer of the leadership.
     Draining(bool),
+    /// The memory pressure has changed. It is low at first.
+    MemoryPressure(MemoryPressure),
 }
 
 /// The contents of the disk at the start of a member.

@@ -48,6 +48,7 @@ impl InputBatch {
             | Input::DiskRoom(_)
             | Input::DiskFault(_)
             | Input::Memory(_)
+            | Input::MemoryPressure(_)
             | Input::LogRoom(_)
             | Input::BrokenFile => self.disk_results.push(input),
             Input::Peer { .. }

@@ -320,11 +320,13 @@ impl Member {
         }
         self.handle_leader_message(vote);
         let (cx, leader) = (&self.cx, self.sender(from));
-        if let Err(last) = self
-            .storage
-            .snapshot_install
-            .handle_chunk(cx, leader, call, chunk)
-        {
+        if let Err(last) = self.storage.snapshot_install.handle_chunk(
+            cx,
+            leader,
+            call,
+            chunk,
+            self.storage.eviction.pressure,
+        ) {
             self.handle_divergence((from, vote), call, last);
         }
     }

@@ -84,6 +84,9 @@ pub enum Stop {
     /// This member has yielded to the force of a member that its own cluster had already removed. Forget the
     /// [`Stop::Yielded`], and start it again on the same data.
     Resumes,
+    /// The leader's snapshot is this member's newest checkpoint now, but does not fit into memory beside its old state. Start
+    /// the member again on the same data, with nothing left of that state or of its readers.
+    LoadsSnapshot,
     /// This member has applied an entry that the leader's log lacks, which means that other disks have lost
     /// acknowledged writes. Stop it and keep its disk, which may hold the only copy of those
     /// writes.

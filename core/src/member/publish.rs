@@ -31,6 +31,7 @@ struct Status {
     wal_stalled_for: Option<Duration>,
     trouble: Option<Trouble>,
     has_dropped_out: bool,
+    released_bytes_min: u64,
 }
 
 impl Status {
@@ -54,6 +55,7 @@ impl Status {
             wal_stalled_for: published.wal_stalled_for,
             trouble: published.trouble,
             has_dropped_out: published.has_dropped_out,
+            released_bytes_min: published.released_bytes_min,
         }
     }
 }
@@ -120,6 +122,7 @@ impl Member {
             wal_stalled_for: status.wal_stalled_for,
             trouble: status.trouble,
             has_dropped_out: status.has_dropped_out,
+            released_bytes_min: status.released_bytes_min,
             members,
             committed_members,
             compactions: Arc::clone(kv.compactions()),
@@ -174,6 +177,7 @@ impl Member {
             wal_stalled_for: self.storage.wal_stall.stalled_for(self.cx.now),
             trouble: self.cluster.drop_out.trouble(),
             has_dropped_out: self.cluster.drop_out.refuses_clients(),
+            released_bytes_min: self.storage.eviction.released_bytes_min,
         }
     }
 

@@ -1,7 +1,7 @@
 //! Background compaction: removes compacted records, a few keys at a time.
 
 use super::history::Trim;
-use super::{CompactionProgress, Store};
+use super::{CompactionProgress, Store, footprint};
 
 /// The progress of background compaction: the next change to visit, and the compact revision of the last finished pass.
 ///
@@ -91,11 +91,12 @@ impl Store {
         else {
             return;
         };
-        self.operations.compacted_records += history.trimmed(compact, passing).count() as u64;
-        if self.residency.resident_bytes > 0 {
-            history
-                .trimmed(compact, passing)
-                .for_each(|it| self.residency.remove(it));
+        for record in history.trimmed(compact, passing) {
+            self.operations.compacted_records += 1;
+            self.view.released_bytes += footprint::of_any(record);
+            if self.residency.resident_bytes > 0 {
+                self.residency.remove(record);
+            }
         }
         let freed = self
             .view

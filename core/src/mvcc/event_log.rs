@@ -3,6 +3,7 @@
 use std::ops::Deref;
 use std::sync::Arc;
 
+use arrayvec::ArrayVec;
 use im::OrdMap;
 
 use super::record::Record;
@@ -15,8 +16,8 @@ use crate::sizes::Size;
 /// it, so an append touches only one block.
 #[derive(Clone, Debug)]
 pub struct EventLog {
-    full: OrdMap<i64, Arc<[RevisionRecords]>>,
-    tail: Arc<Vec<RevisionRecords>>,
+    full: OrdMap<i64, Arc<Block>>,
+    tail: Arc<Block>,
     /// The revision of the first entry of block 0, even if that block was dropped.
     origin: i64,
     /// The oldest revision that is not dropped. The entries before it in its block are empty.
@@ -25,11 +26,13 @@ pub struct EventLog {
     next: i64,
 }
 
-/// The records that one revision wrote.
-#[derive(Clone, Debug)]
-enum RevisionRecords {
-    One(Record),
-    Many(Arc<ManyRecords>),
+/// The records of consecutive revisions.
+#[derive(Clone, Debug, Default)]
+struct Block {
+    /// The only record of each revision. `None` if it has several, or was dropped.
+    single: ArrayVec<Option<Record>, BLOCK>,
+    /// At the same indexes, up to the last revision that has several records.
+    many: Vec<Option<Arc<ManyRecords>>>,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -79,33 +82,45 @@ impl EventLog {
 
     /// The records written by `revision`, in order. Empty if the revision is not in the log.
     pub fn records(&self, revision: i64) -> &[Record] {
-        self.get(revision).map_or(&[], RevisionRecords::records)
+        match self
+            .get(revision)
+            .map(|(block, at)| (block.many.get(at), &block.single[at]))
+        {
+            Some((Some(Some(many)), _)) => many,
+            Some((_, single)) => single.as_slice(),
+            None => &[],
+        }
     }
 
-    fn get(&self, revision: i64) -> Option<&RevisionRecords> {
+    fn many(&self, revision: i64) -> Option<&Arc<ManyRecords>> {
+        let (block, at) = self.get(revision)?;
+        block.many.get(at)?.as_ref()
+    }
+
+    fn get(&self, revision: i64) -> Option<(&Block, usize)> {
         if !(self.first..self.next).contains(&revision) {
             return None;
         }
         let block = self.block_of(revision);
         let written = match block == self.block_of(self.next) {
-            true => Some(self.tail.as_slice()),
-            false => self.full.get(&block).map(|block| &**block),
+            true => &self.tail,
+            false => self.full.get(&block)?,
         };
-        Some(&written?[self.index_in_block(revision)])
+        Some((written, self.index_in_block(revision)))
     }
 
     /// The records of a revision, as a shared handle that can outlive the log.
     pub(crate) fn share(&self, revision: i64) -> Arc<ManyRecords> {
-        match self.get(revision) {
-            Some(RevisionRecords::Many(many)) => Arc::clone(many),
-            _ => Arc::new(self.records(revision).to_vec().into()),
+        match self.many(revision) {
+            Some(many) => Arc::clone(many),
+            None => Arc::new(self.records(revision).to_vec().into()),
         }
     }
 
     /// Whether a revision consists only of several deletes in key order. Range deletes and lease revocations produce
     /// such revisions, and they are the only commands whose size is unbounded.
     pub(crate) fn is_sorted_delete(&self, revision: i64) -> bool {
-        matches!(self.get(revision), Some(RevisionRecords::Many(many)) if many.is_sorted_delete)
+        self.many(revision).is_some_and(|it| it.is_sorted_delete)
     }
 
     /// Appends the records of the next revision. There must be at least one.
@@ -124,10 +139,13 @@ impl EventLog {
             return self.push_one(records.swap_remove(0));
         }
         records.shrink_to_fit();
-        self.append(RevisionRecords::Many(Arc::new(ManyRecords {
+        let tail = Arc::make_mut(&mut self.tail);
+        tail.many.resize(tail.single.len(), None);
+        tail.many.push(Some(Arc::new(ManyRecords {
             records,
             is_sorted_delete,
         })));
+        self.append(None);
     }
 
     /// Appends the next revision, which has only this record.
@@ -136,7 +154,7 @@ impl EventLog {
             record.mod_revision() == self.next,
             "revisions are contiguous"
         );
-        self.append(RevisionRecords::One(record));
+        self.append(Some(record));
     }
 
     /// Drops the revisions below `revision`, which must not be above the newest one. Their records are released even if
@@ -150,7 +168,9 @@ impl EventLog {
             self.full.remove(&dropped);
         }
         self.first = revision;
-        self.block_mut(block)[..count].fill(RevisionRecords::Many(Arc::default()));
+        let block = self.block_mut(block);
+        block.single[..count].fill(None);
+        block.many.iter_mut().take(count).for_each(|it| *it = None);
     }
 
     /// Replaces the record that has the same position, if the log still has it.
@@ -163,30 +183,23 @@ impl EventLog {
             return;
         };
         let (block, entry) = (self.block_of(revision), self.index_in_block(revision));
-        match &mut self.block_mut(block)[entry] {
-            RevisionRecords::One(only) => *only = record,
-            RevisionRecords::Many(many) => Arc::make_mut(many).records[index] = record,
+        let block = self.block_mut(block);
+        match block.many.get_mut(entry) {
+            Some(Some(many)) => Arc::make_mut(many).records[index] = record,
+            _ => block.single[entry] = Some(record),
         }
     }
 
-    fn block_mut(&mut self, block: i64) -> &mut [RevisionRecords] {
-        match self.full.get_mut(&block) {
-            Some(full) => Arc::make_mut(full),
-            None => Arc::make_mut(&mut self.tail).as_mut_slice(),
-        }
+    fn block_mut(&mut self, block: i64) -> &mut Block {
+        Arc::make_mut(self.full.get_mut(&block).unwrap_or(&mut self.tail))
     }
 
-    fn append(&mut self, written: RevisionRecords) {
-        if Arc::get_mut(&mut self.tail).is_none() {
-            // A view shares the tail, so copy it. The copy has its final capacity: later appends must not reallocate.
-            let mut tail = Vec::with_capacity(BLOCK);
-            tail.extend_from_slice(&self.tail);
-            self.tail = Arc::new(tail);
-        }
-        let tail = Arc::get_mut(&mut self.tail).expect("a new tail is not shared");
-        tail.push(written);
-        if Size::BlockRevisions.is_reached(tail.len(), BLOCK) {
-            let full: Arc<[RevisionRecords]> = tail.drain(..).collect();
+    fn append(&mut self, single: Option<Record>) {
+        let tail = Arc::make_mut(&mut self.tail);
+        tail.single.push(single);
+        if Size::BlockRevisions.is_reached(tail.single.len(), BLOCK) {
+            tail.many.shrink_to_fit();
+            let full = std::mem::take(&mut self.tail);
             self.full.insert(self.block_of(self.next), full);
         }
         self.next += 1;
@@ -202,17 +215,8 @@ impl EventLog {
     }
 }
 
-impl RevisionRecords {
-    fn records(&self) -> &[Record] {
-        match self {
-            RevisionRecords::One(record) => std::slice::from_ref(record),
-            RevisionRecords::Many(records) => records,
-        }
-    }
-}
-
-/// A full block is exactly 1 KiB, with its reference counts.
-const BLOCK: usize = 63;
+/// A block takes exactly 512 bytes, with its reference counts.
+const BLOCK: usize = 58;
 
 #[inline(always)]
 fn block_revisions() -> i64 {
@@ -232,8 +236,8 @@ mod tests {
     }
 
     #[test]
-    fn an_entry_is_two_words() {
-        assert_eq!(size_of::<RevisionRecords>(), 16);
+    fn a_block_fills_its_allocation() {
+        assert_eq!(size_of::<Block>() + 16, 512);
     }
 
     #[test]

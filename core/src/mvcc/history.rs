@@ -15,17 +15,17 @@ use crate::sizes::Size;
 /// - Compacting at 4 removes everything before the tombstone. The tombstone stays for watchers that start at 4.
 /// - Compacting at 5 removes the tombstone as well.
 ///
-/// Most keys have one record, which needs no further allocation. More records are kept in chunks in a persistent map.
+/// Most keys have one or two records, which need no further allocation. More records are kept in chunks in a persistent map.
 /// So a put copies at most one chunk, a lookup is logarithmic, and dropping a history never recurses deeply.
 #[derive(Clone, Debug)]
 pub enum History {
-    /// The key has a single record.
-    One(Record),
-    /// The key has two or more records.
+    /// The newest record of the key, and the one before if there are two.
+    Few(Record, Option<Record>),
+    /// The key has three or more records.
     Many(Arc<Chunks>),
 }
 
-/// Two or more records: the closed chunks, indexed by their first position, and an open chunk with the newest records.
+/// Three or more records: the closed chunks, indexed by their first position, and an open chunk with the newest records.
 ///
 /// A transaction may change a key more than once, so one revision can span two chunks. Chunks are therefore indexed by
 /// position, not by revision.
@@ -55,7 +55,7 @@ impl History {
     /// The newest record. It may be a tombstone.
     pub fn newest(&self) -> &Record {
         match self {
-            History::One(record) => record,
+            History::Few(newest, _) => newest,
             History::Many(chunks) => chunks.open.last().expect("the open chunk is never empty"),
         }
     }
@@ -84,7 +84,10 @@ impl History {
     /// The last record strictly before `position`.
     pub fn last_before(&self, position: Position) -> Option<&Record> {
         match self {
-            History::One(record) => (record.position() < position).then_some(record),
+            History::Few(newest, older) => [newest]
+                .into_iter()
+                .chain(older)
+                .find(|it| it.position() < position),
             History::Many(chunks) => chunks.last_before(position),
         }
     }
@@ -96,9 +99,10 @@ impl History {
             "records are pushed in order"
         );
         match self {
-            History::One(only) => {
-                let mut open = Vec::with_capacity(2);
-                open.extend([only.clone(), record]);
+            History::Few(newest, older @ None) => *older = Some(std::mem::replace(newest, record)),
+            History::Few(newest, Some(older)) => {
+                let mut open = Vec::with_capacity(4);
+                open.extend([older.clone(), newest.clone(), record]);
                 *self = History::Many(Arc::new(Chunks {
                     closed: OrdMap::new(),
                     open,
@@ -110,23 +114,15 @@ impl History {
 
     /// All records, oldest first.
     pub fn iter(&self) -> impl Iterator<Item = &Record> {
-        let (one, many) = match self {
-            History::One(record) => (Some(record), None),
-            History::Many(chunks) => (None, Some(chunks)),
-        };
+        let (few, many) = self.parts();
         let closed = many.into_iter().flat_map(|chunks| chunks.closed.values());
         let open = many.into_iter().flat_map(|chunks| chunks.open.iter());
-        one.into_iter()
-            .chain(closed.flat_map(|chunk| chunk.iter()))
-            .chain(open)
+        few.chain(closed.flat_map(|chunk| chunk.iter())).chain(open)
     }
 
     /// The records at or after `revision`, oldest first. Older chunks are skipped without reading them.
     pub fn since(&self, revision: i64) -> impl Iterator<Item = &Record> {
-        let (one, many) = match self {
-            History::One(record) => (Some(record), None),
-            History::Many(chunks) => (None, Some(chunks)),
-        };
+        let (few, many) = self.parts();
         let recent = many.into_iter().flat_map(move |chunks| {
             let begin = (revision, 0);
             let first = chunks.closed.get_prev(&begin);
@@ -137,9 +133,17 @@ impl History {
                 .flat_map(|(_, chunk)| chunk.iter());
             closed.chain(chunks.open.iter())
         });
-        one.into_iter()
-            .chain(recent)
+        few.chain(recent)
             .skip_while(move |record| record.mod_revision() < revision)
+    }
+
+    /// The records that are not in chunks, oldest first, and the chunks.
+    fn parts(&self) -> (impl Iterator<Item = &Record>, Option<&Chunks>) {
+        let (older, newest, chunks) = match self {
+            History::Few(newest, older) => (older.as_ref(), Some(newest), None),
+            History::Many(chunks) => (None, None, Some(&**chunks)),
+        };
+        (older.into_iter().chain(newest), chunks)
     }
 
     /// The records that a compaction at `compact` keeps, oldest first.
@@ -160,18 +164,23 @@ impl History {
             return Trim::Freed(0);
         };
         match self {
-            History::One(record) => Trim::AllRemovable(record.size()),
+            History::Few(newest, older) => {
+                let freed = older.take().map_or(0, |it| it.size());
+                match newest.position() < retained_from {
+                    true => Trim::AllRemovable(freed + newest.size()),
+                    false => Trim::Freed(freed),
+                }
+            }
             History::Many(chunks) => {
                 let chunks = Arc::make_mut(chunks);
                 let freed = match removal {
                     Removal::Everything => chunks.trim(retained_from),
                     Removal::Chunk => chunks.drop_oldest_chunk(),
                 };
-                match (chunks.closed.is_empty(), chunks.open.as_slice()) {
-                    (true, []) => return Trim::AllRemovable(freed),
-                    (true, [only]) => *self = History::One(only.clone()),
-                    (_, open) => {
-                        assert!(!open.is_empty(), "the open chunk holds the newest record")
+                if self.iter().nth(2).is_none() {
+                    match Self::from_records(&mut self.iter().cloned().collect()) {
+                        Some(few) => *self = few,
+                        None => return Trim::AllRemovable(freed),
                     }
                 }
                 Trim::Freed(freed)
@@ -203,7 +212,10 @@ impl History {
     pub(super) fn replace(&mut self, record: Record) {
         let position = record.position();
         let chunk = match self {
-            History::One(only) => std::slice::from_mut(only),
+            History::Few(_, Some(older)) if older.position() == position => {
+                std::slice::from_mut(older)
+            }
+            History::Few(newest, _) => std::slice::from_mut(newest),
             History::Many(chunks) => match Arc::make_mut(chunks) {
                 Chunks { open, .. } if open[0].position() <= position => open,
                 Chunks { closed, .. } => {
@@ -219,11 +231,12 @@ impl History {
         self.removable(compact, passing).is_some()
     }
 
-    /// Builds a history from ordered records. `None` if there are no records.
-    pub fn from_records(mut records: Vec<Record>) -> Option<History> {
-        if records.len() < 2 {
-            return records.pop().map(History::One);
+    /// Builds a history from ordered records, and empties the vector. `None` if there are no records.
+    pub fn from_records(records: &mut Vec<Record>) -> Option<History> {
+        if records.len() <= 2 {
+            return Some(History::Few(records.pop()?, records.pop()));
         }
+        let mut records = std::mem::take(records);
         let chunk_records = Size::ChunkRecords.or(CHUNK_RECORDS);
         let open = records.split_off((records.len() - 1) / chunk_records * chunk_records);
         let closed = records
@@ -245,7 +258,9 @@ impl History {
             Removal::Chunk
         };
         let begins_below = match self {
-            History::One(record) => record.position() < retained_from,
+            History::Few(newest, older) => {
+                older.as_ref().unwrap_or(newest).position() < retained_from
+            }
             History::Many(chunks) => {
                 chunks.begins_below(retained_from, matches!(removal, Removal::Chunk))
             }
@@ -388,7 +403,7 @@ mod tests {
 
     fn history(revisions: impl Iterator<Item = i64>) -> History {
         let mut records = revisions.map(|revision| put(revision, 0));
-        let mut history = History::One(records.next().expect("at least one"));
+        let mut history = History::Few(records.next().expect("at least one"), None);
         records.for_each(|record| history.push(record));
         history
     }
@@ -471,7 +486,7 @@ mod tests {
         history.trim(70, 70);
         assert_eq!(revisions(&history), (70..=100).collect::<Vec<_>>());
         history.trim(100, 100);
-        assert!(matches!(history, History::One(_)));
+        assert!(matches!(history, History::Few(_, None)));
     }
 
     #[test]
@@ -487,12 +502,12 @@ mod tests {
     fn from_records_equals_pushing_each_record() {
         for depth in [1, 2, 8, 9, 16, 17, 100] {
             let grown = history(1..=depth);
-            let built =
-                History::from_records((1..=depth).map(|n| put(n, 0)).collect()).expect("not empty");
+            let built = History::from_records(&mut (1..=depth).map(|n| put(n, 0)).collect())
+                .expect("not empty");
             assert_eq!(revisions(&built), revisions(&grown));
             assert_eq!(built.newest(), grown.newest());
         }
-        assert!(History::from_records(Vec::new()).is_none());
+        assert!(History::from_records(&mut Vec::new()).is_none());
     }
 
     /// A step of the test: the key changes, or background compaction passes a revision. Both revisions of a pass count
@@ -528,7 +543,7 @@ mod tests {
         fn trimming_removes_only_the_oldest_records(
             events in prop::collection::vec(event(), 1..80)
         ) {
-            let mut history = History::One(put(1, 0));
+            let mut history = History::Few(put(1, 0), None);
             let mut list: Vec<Position> = vec![(1, 0)];
             let (mut revision, mut compact) = (1, 0);
             for event in events {

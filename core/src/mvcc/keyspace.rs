@@ -100,8 +100,13 @@ impl Keyspace {
             None => {
                 self.keys += 1;
                 if let Some(right) = leaf.insert_or_split(record.clone()) {
-                    let bound = leaf.bound_before(right.histories[0].key());
-                    self.leaves.insert(bound, Arc::new(right));
+                    let right_bound = leaf.bound_before(right.histories[0].key());
+                    self.leaves.insert(right_bound.clone(), Arc::new(right));
+                    self.merge_left(&bound);
+                    let after = (Bound::Excluded(right_bound.as_bytes()), Bound::Unbounded);
+                    if let Some((next, _)) = self.leaves.range::<_, [u8]>(after).next() {
+                        self.merge_left(&next.clone());
+                    }
                 }
             }
         }
@@ -276,6 +281,24 @@ impl Keyspace {
         self.leaves.insert(shorter, leaf);
     }
 
+    /// Merges a leaf into its left neighbour if it fits. Without this after each split, the keys of
+    /// concurrent clients, which arrive almost in order, would leave every leaf half empty.
+    fn merge_left(&mut self, bound: &LeafBound) {
+        let before = (Bound::Unbounded, Bound::Excluded(bound.as_bytes()));
+        let left = self.leaves.range::<_, [u8]>(before).next_back();
+        let count = self.leaves[bound].histories.len();
+        let Some((left, _)) = left.filter(|it| it.1.histories.len() + count <= leaf_keys()) else {
+            return;
+        };
+        self.merge(&left.clone(), bound);
+    }
+
+    /// Moves all keys of a leaf to its left neighbour.
+    fn merge(&mut self, left: &LeafBound, right: &LeafBound) {
+        let right = self.leaves.remove(right).expect("the bound is present");
+        Arc::make_mut(self.leaves.get_mut(left).expect("the bound is present")).append(&right);
+    }
+
     /// Merges a small leaf with a neighbour if the result leaves room for more keys.
     fn join(&mut self, bound: &LeafBound) {
         let from = (Bound::Included(bound.as_bytes()), Bound::Unbounded);
@@ -292,16 +315,7 @@ impl Keyspace {
             (None, None) => None,
         };
         if let Some((left, right)) = pair {
-            let right = self
-                .leaves
-                .remove(&right)
-                .expect("the bound was just found");
-            let left = Arc::make_mut(
-                self.leaves
-                    .get_mut(&left)
-                    .expect("the bound was just found"),
-            );
-            left.append(&right);
+            self.merge(&left, &right);
         } else if leaf.histories.is_empty() && !bound.as_bytes().is_empty() {
             self.leaves.remove(bound);
         }
@@ -405,13 +419,13 @@ impl Leaf {
             false => self.histories.partition_point(is_before),
         };
         if !Size::LeafKeys.is_reached(self.histories.len(), LEAF_KEYS) {
-            self.insert_at(index, History::One(record));
+            self.insert_at(index, History::Few(record, None));
             return None;
         }
         let mut right = self.split_for(index);
         match index.checked_sub(self.histories.len()) {
-            Some(index) => right.insert_at(index, History::One(record)),
-            None => self.insert_at(index, History::One(record)),
+            Some(index) => right.insert_at(index, History::Few(record, None)),
+            None => self.insert_at(index, History::Few(record, None)),
         }
         Some(right)
     }

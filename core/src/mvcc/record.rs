@@ -4,9 +4,12 @@ use std::fmt;
 
 use metastore_proto::mvccpb::KeyValue;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
-use triomphe::Arc;
+use triomphe::ThinArc;
 
+use self::header::{EVICTED, Header, LEASED, STORED_BYTES, TOMBSTONE};
 use super::crc;
+
+mod header;
 
 /// The revision of a command, and the index of the change within it (etcd: main and sub revision).
 pub type Position = (i64, u32);
@@ -14,41 +17,35 @@ pub type Position = (i64, u32);
 /// The record of one put or delete. Clones share the bytes.
 ///
 /// Key, value and numbers share one allocation. In a store of small values most memory is allocator overhead, and a
-/// separate key would cost another block, a pointer and a cache miss. The layout, with little-endian numbers and sizes
-/// in bytes:
-///
-/// ```text
-/// mod revision 8 | create revision 8 | version 6 | sub revision 4 | key length 4 | flags 1 | 0
-/// [lease 8, if flagged] | key | value
-/// ```
+/// separate key would cost another block, a pointer and a cache miss. A record consists of a header, the lease as eight
+/// little-endian bytes if there is one, the key and the value. `record/header.rs` has the two forms of the header: a short
+/// one for memory, and the *stored* one for files, peers, hashes and quotas.
 ///
 /// An *evicted* record has the length and the CRC-32C of its value, four bytes each, in place of the value. The value is
 /// then in the [`FileSet`](super::FileSet) of the view that the record came from. Eviction changes neither the size nor
 /// the hash of a record, and both forms compare as equal.
 #[derive(Clone, Eq)]
-pub struct Record(Arc<[u8]>);
+pub struct Record(ThinArc<(), u8>);
 
 impl Record {
     /// The revision of the command that made this change.
     pub fn mod_revision(&self) -> i64 {
-        self.number(MOD)
+        header::mod_revision(self.bytes())
     }
 
     /// The revision that created the key. 0 for a tombstone.
     pub fn create_revision(&self) -> i64 {
-        self.number(CREATE)
+        header::generation(self.bytes()).0
     }
 
     /// Number of puts since the creation of the key, including this one. 0 for a tombstone.
     pub fn version(&self) -> i64 {
-        let mut bytes = [0; 8];
-        bytes[..VERSION_BYTES].copy_from_slice(&self.0[VERSION..VERSION + VERSION_BYTES]);
-        i64::from_le_bytes(bytes)
+        header::generation(self.bytes()).1
     }
 
     /// The index of this change within its revision, from 0.
     pub fn sub_revision(&self) -> u32 {
-        self.short(SUB)
+        header::sub_revision(self.bytes())
     }
 
     /// Mod revision and sub revision. Unique among all records.
@@ -58,22 +55,21 @@ impl Record {
 
     /// The lease of the key. 0 for none.
     pub fn lease(&self) -> i64 {
-        if self.0[FLAGS] & LEASED == 0 {
+        if self.bytes()[header::FLAGS] & LEASED == 0 {
             0
         } else {
-            self.number(HEADER)
+            i64::from_le_bytes(header::array(self.body(), 0))
         }
     }
 
     /// Whether this change deleted the key.
     pub fn is_tombstone(&self) -> bool {
-        self.0[FLAGS] & TOMBSTONE != 0
+        self.bytes()[header::FLAGS] & TOMBSTONE != 0
     }
 
     /// The key.
     pub fn key(&self) -> &[u8] {
-        let start = self.key_start();
-        &self.0[start..start + self.short(KEY_LENGTH) as usize]
+        &self.bytes()[header::key(self.bytes())]
     }
 
     /// The value. Empty for a tombstone.
@@ -82,27 +78,27 @@ impl Record {
     /// If the record is evicted.
     pub fn value(&self) -> &[u8] {
         assert!(!self.is_evicted(), "a value is loaded before it is used");
-        &self.0[self.value_start()..]
+        &self.bytes()[self.value_start()..]
     }
 
     /// Whether the value is in a file and not in memory.
     #[inline]
     pub fn is_evicted(&self) -> bool {
-        self.0[FLAGS] & EVICTED != 0
+        self.bytes()[header::FLAGS] & EVICTED != 0
     }
 
     /// The length of the value in bytes, whether or not it is in memory.
     pub fn value_len(&self) -> usize {
         match self.is_evicted() {
-            true => self.short(self.0.len() - REFERENCE_BYTES) as usize,
-            false => self.0.len() - self.value_start(),
+            true => self.short(self.bytes().len() - REFERENCE_BYTES) as usize,
+            false => self.bytes().len() - self.value_start(),
         }
     }
 
     /// The CRC-32C of the value, whether or not it is in memory.
     pub fn value_checksum(&self) -> u32 {
         match self.is_evicted() {
-            true => self.short(self.0.len() - 4),
+            true => self.short(self.bytes().len() - 4),
             false => crc32c::crc32c(self.value()),
         }
     }
@@ -121,22 +117,28 @@ impl Record {
     }
 
     fn with_tail(&self, flag: u8, tail: &[u8]) -> Self {
-        let mut bytes = [&self.0[..self.value_start()], tail].concat();
-        bytes[FLAGS] = bytes[FLAGS] & !EVICTED | flag;
-        Self(Arc::from(&bytes[..]))
+        let mut bytes = [&self.bytes()[..self.value_start()], tail].concat();
+        bytes[header::FLAGS] = bytes[header::FLAGS] & !EVICTED | flag;
+        Self::new(&bytes)
     }
 
-    /// Extends a CRC-32C by the packed bytes that this record has when its value is in memory.
+    /// An equal record in a new allocation.
+    pub(super) fn reallocated(&self) -> Self {
+        Self::new(self.bytes())
+    }
+
+    /// Extends a CRC-32C by the stored bytes that this record has when its value is in memory.
     pub(crate) fn append_to_crc(&self, crc: u32) -> u32 {
+        let (mut header, body) = (Header::of(self.bytes()), self.body());
+        header.flags &= !EVICTED;
+        let crc = crc32c::crc32c_append(crc, &header.to_stored());
         if !self.is_evicted() {
-            return crc32c::crc32c_append(crc, &self.0);
+            return crc32c::crc32c_append(crc, body);
         }
-        let parts = [
-            &self.0[..FLAGS],
-            &[self.0[FLAGS] & !EVICTED],
-            &self.0[FLAGS + 1..self.value_start()],
-        ];
-        self.append_value_to_crc(parts.into_iter().fold(crc, crc32c::crc32c_append))
+        self.append_value_to_crc(crc32c::crc32c_append(
+            crc,
+            &body[..body.len() - REFERENCE_BYTES],
+        ))
     }
 
     /// Extends a CRC-32C by the value.
@@ -147,11 +149,16 @@ impl Record {
         }
     }
 
-    /// The number of packed bytes when the value is in memory.
+    /// The number of stored bytes.
+    pub fn stored_len(&self) -> usize {
+        STORED_BYTES + self.body().len()
+    }
+
+    /// The number of stored bytes when the value is in memory.
     pub(crate) fn loaded_len(&self) -> usize {
         match self.is_evicted() {
-            true => self.0.len() - REFERENCE_BYTES + self.value_len(),
-            false => self.0.len(),
+            true => self.stored_len() - REFERENCE_BYTES + self.value_len(),
+            false => self.stored_len(),
         }
     }
 
@@ -180,72 +187,60 @@ impl Record {
         }
     }
 
-    /// The packed bytes, as written to checkpoints and snapshots.
-    pub fn as_bytes(&self) -> &[u8] {
-        &self.0
+    /// Appends the stored bytes, as written to checkpoints and snapshots.
+    pub fn append_to(&self, output: &mut Vec<u8>) {
+        output.extend_from_slice(&Header::of(self.bytes()).to_stored());
+        output.extend_from_slice(self.body());
     }
 
-    /// The packed bytes, without a copy.
+    /// The stored bytes.
+    pub fn to_bytes(&self) -> Vec<u8> {
+        let mut bytes = Vec::with_capacity(self.stored_len());
+        self.append_to(&mut bytes);
+        bytes
+    }
+
+    /// Bytes that contain the key and the value, without a copy.
     pub(crate) fn share(&self) -> bytes::Bytes {
-        bytes::Bytes::from_owner(Arc::clone(&self.0))
+        struct Owner(Record);
+        impl AsRef<[u8]> for Owner {
+            fn as_ref(&self) -> &[u8] {
+                self.0.bytes()
+            }
+        }
+        bytes::Bytes::from_owner(Owner(self.clone()))
     }
 
-    /// Restores a record from packed bytes. `None` if no store could have written them, or if the record is evicted.
+    /// Restores a record from stored bytes. `None` if no store could have written them, or if the record is evicted.
     pub fn from_bytes(bytes: &[u8]) -> Option<Record> {
         Self::from_index_bytes(bytes).filter(|it| !it.is_evicted())
     }
 
     /// Like [`Record::from_bytes`], but accepts an evicted record.
     pub(crate) fn from_index_bytes(bytes: &[u8]) -> Option<Record> {
-        if bytes.len() < HEADER
-            || bytes[FLAGS] & !(TOMBSTONE | LEASED | EVICTED) != 0
-            || bytes[HEADER - 1] != 0
-        {
-            return None;
-        }
-        let record = Record(Arc::from(bytes));
-        let rest = bytes.len().checked_sub(record.key_start())?;
-        let key_fits = (1..=rest).contains(&(record.short(KEY_LENGTH) as usize));
-        let leased = bytes[FLAGS] & LEASED != 0;
-        if !key_fits || (leased && record.lease() == 0) {
-            return None;
-        }
-        let has_reference =
-            || bytes.len() - record.value_start() == REFERENCE_BYTES && record.value_len() > 0;
-        if record.is_evicted() && !has_reference() {
-            return None;
-        }
-        let numbers_are_valid = if record.is_tombstone() {
-            let is_empty = record.create_revision() == 0 && record.version() == 0 && !leased;
-            is_empty && record.value_len() == 0
-        } else {
-            (1..=record.mod_revision()).contains(&record.create_revision()) && record.version() > 0
-        };
-        (numbers_are_valid && record.mod_revision() > 1).then_some(record)
+        RecordPacker::default().restore(bytes)
+    }
+
+    fn new(bytes: &[u8]) -> Self {
+        Self(ThinArc::from_header_and_slice((), bytes))
+    }
+
+    #[inline]
+    fn bytes(&self) -> &[u8] {
+        &self.0.slice
+    }
+
+    /// What follows the header.
+    fn body(&self) -> &[u8] {
+        &self.bytes()[header::len(self.bytes())..]
     }
 
     fn value_start(&self) -> usize {
-        self.key_start() + self.short(KEY_LENGTH) as usize
-    }
-
-    fn key_start(&self) -> usize {
-        HEADER + if self.0[FLAGS] & LEASED == 0 { 0 } else { 8 }
-    }
-
-    fn number(&self, at: usize) -> i64 {
-        i64::from_le_bytes(
-            self.0[at..at + 8]
-                .try_into()
-                .expect("eight bytes were sliced"),
-        )
+        header::key(self.bytes()).end
     }
 
     fn short(&self, at: usize) -> u32 {
-        u32::from_le_bytes(
-            self.0[at..at + 4]
-                .try_into()
-                .expect("four bytes were sliced"),
-        )
+        u32::from_le_bytes(header::array(self.bytes(), at))
     }
 }
 
@@ -260,7 +255,7 @@ impl PartialEq for Record {
 
 impl Serialize for Record {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.serialize_bytes(&self.0)
+        serializer.serialize_bytes(&self.to_bytes())
     }
 }
 
@@ -302,13 +297,12 @@ impl RecordPacker {
     /// The record of a put.
     pub fn put(&mut self, key: &[u8], value: &[u8], numbers: PutNumbers) -> Record {
         let flags = if numbers.lease == 0 { 0 } else { LEASED };
-        self.header(
-            key,
-            numbers.position,
-            numbers.create_revision,
-            numbers.version,
+        self.begin(Header {
+            position: numbers.position,
+            generation: (numbers.create_revision, numbers.version),
+            key_len: key.len(),
             flags,
-        );
+        });
         if numbers.lease != 0 {
             self.buffer.extend_from_slice(&numbers.lease.to_le_bytes());
         }
@@ -317,31 +311,40 @@ impl RecordPacker {
 
     /// The record of a delete.
     pub fn tombstone(&mut self, key: &[u8], position: Position) -> Record {
-        self.header(key, position, 0, 0, TOMBSTONE);
+        self.begin(Header {
+            position,
+            generation: (0, 0),
+            key_len: key.len(),
+            flags: TOMBSTONE,
+        });
         self.finish(key, &[])
     }
 
-    fn header(&mut self, key: &[u8], (main, sub): Position, create: i64, version: i64, flags: u8) {
-        let key_length = u32::try_from(key.len()).expect("a key is shorter than 4 GiB");
-        assert!(
-            version >> (8 * VERSION_BYTES) == 0,
-            "a version fits in {VERSION_BYTES} bytes"
-        );
-        let buffer = &mut self.buffer;
-        buffer.clear();
-        buffer.extend_from_slice(&main.to_le_bytes());
-        buffer.extend_from_slice(&create.to_le_bytes());
-        buffer.extend_from_slice(&version.to_le_bytes()[..VERSION_BYTES]);
-        buffer.extend_from_slice(&sub.to_le_bytes());
-        buffer.extend_from_slice(&key_length.to_le_bytes());
-        buffer.extend_from_slice(&[flags, 0]);
-        assert!(buffer.len() == HEADER, "the header has its fixed length");
+    /// The record with these stored bytes, which may be evicted. `None` if no store could have written them.
+    pub(crate) fn restore(&mut self, bytes: &[u8]) -> Option<Record> {
+        let (header, body) = bytes.split_first_chunk()?;
+        let header = Header::from_stored(header)?;
+        let is_leased = header.flags & LEASED != 0;
+        let tail = body
+            .len()
+            .checked_sub(header.key_len + if is_leased { 8 } else { 0 })?;
+        self.begin(header);
+        let record = self.finish(body, &[]);
+        let is_valid = is_leased == (record.lease() != 0)
+            && (!record.is_evicted() || tail == REFERENCE_BYTES && record.value_len() > 0)
+            && (!record.is_tombstone() || tail == 0 && !is_leased);
+        is_valid.then_some(record)
+    }
+
+    fn begin(&mut self, header: Header) {
+        self.buffer.clear();
+        header.append_to(&mut self.buffer);
     }
 
     fn finish(&mut self, key: &[u8], value: &[u8]) -> Record {
         self.buffer.extend_from_slice(key);
         self.buffer.extend_from_slice(value);
-        let record = Record(Arc::from(&self.buffer[..]));
+        let record = Record::new(&self.buffer);
         // Do not keep the memory of one large value forever.
         if self.buffer.capacity() > BUFFER_BYTES_KEPT {
             self.buffer = Vec::new();
@@ -350,29 +353,23 @@ impl RecordPacker {
     }
 }
 
-const MOD: usize = 0;
-const CREATE: usize = 8;
-const VERSION: usize = 16;
-const VERSION_BYTES: usize = 6;
-const SUB: usize = 22;
-const KEY_LENGTH: usize = 26;
-const FLAGS: usize = 30;
-const HEADER: usize = 32;
-
-const TOMBSTONE: u8 = 1;
-const LEASED: u8 = 2;
-const EVICTED: u8 = 4;
-
 /// The length and the checksum of an evicted value.
 const REFERENCE_BYTES: usize = 8;
 
-/// The reference count, and a word for the allocator: mimalloc may add the alignment to the size of a block.
-const OVERHEAD_BYTES: usize = 2 * size_of::<usize>();
+/// The reference count and the length.
+const OVERHEAD_BYTES: usize = 16;
 const BUFFER_BYTES_KEPT: usize = 64 * 1024;
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Offsets in the stored header.
+    const CREATE: usize = 8;
+    const VERSION: usize = 16;
+    const KEY_LENGTH: usize = 26;
+    const FLAGS: usize = 30;
+    const HEADER: usize = 32;
 
     fn numbers(lease: i64) -> PutNumbers {
         PutNumbers {
@@ -395,9 +392,44 @@ mod tests {
             assert_eq!((record.key(), record.value()), (&b"key"[..], &b"value"[..]));
             assert!(!record.is_tombstone());
             assert_eq!(
-                Record::from_bytes(record.as_bytes()).as_ref(),
+                Record::from_bytes(&record.to_bytes()).as_ref(),
                 Some(&record)
             );
+        }
+    }
+
+    #[test]
+    fn every_form_of_the_header_is_stored_alike() {
+        let revision = 1_i64 << 40;
+        let edges = [0, 1, i64::from(u32::MAX) - 1, u32::MAX.into(), 1 << 32];
+        for (age, version) in edges
+            .into_iter()
+            .flat_map(|age| edges.map(|it| (age, it + 1)))
+        {
+            for key_len in [1_u32, 255, 256] {
+                let (key, create_revision) = (vec![7; key_len as usize], revision - age);
+                let numbers = PutNumbers {
+                    position: (revision, 3),
+                    create_revision,
+                    version,
+                    lease: 0,
+                };
+                let record = RecordPacker::default().put(&key, b"v", numbers);
+                let stored = [
+                    &revision.to_le_bytes()[..],
+                    &create_revision.to_le_bytes(),
+                    &version.to_le_bytes()[..6],
+                    &[3, 0, 0, 0],
+                    &key_len.to_le_bytes(),
+                    &[0, 0],
+                    &key,
+                    b"v",
+                ]
+                .concat();
+                assert_eq!(record.to_bytes(), stored);
+                assert_eq!(record.evicted().append_to_crc(0), crc32c::crc32c(&stored));
+                assert_eq!(Record::from_bytes(&stored), Some(record));
+            }
         }
     }
 
@@ -411,8 +443,7 @@ mod tests {
     fn bytes_that_no_store_could_write_are_rejected() {
         let good = RecordPacker::default()
             .put(b"k", b"v", numbers(4))
-            .as_bytes()
-            .to_vec();
+            .to_bytes();
         for length in 0..HEADER + 9 {
             assert_eq!(Record::from_bytes(&good[..length]), None, "cut to {length}");
         }

@@ -16,7 +16,7 @@ use super::usage::Usage;
 use super::values::eviction::Residency;
 use super::view::{FIRST_REVISION, NEVER_COMPACTED};
 use super::write::Write;
-use super::{Changes, PrefixSizes, View, header};
+use super::{Changes, PrefixSizes, View, footprint, header};
 use crate::api::error::{KvError, LeaseError};
 use crate::api::lease::{LeaseExpiry, LeaseTerms, RemainingTimes};
 use crate::mvcc::leases::Leases;
@@ -144,18 +144,25 @@ impl Store {
         self.usage.set_prefixes(&self.view, prefixes);
     }
 
-    /// The estimated memory, in bytes, of the uncompacted records, their indexes and the leases, if no value is evicted. It
-    /// is the same on all members.
+    /// The memory of the uncompacted puts, their keys and the leases, in bytes, without large values. It is the same on all
+    /// members.
+    pub fn taken_bytes(&self) -> u64 {
+        self.usage.total.taken_bytes + footprint::LEASE * self.leases.len() as u64
+    }
+
+    /// Like [`Store::taken_bytes`], with the tombstones that there are after all keys have been deleted.
+    pub fn peak_bytes(&self) -> u64 {
+        self.taken_bytes() + self.usage.total.tombstone_bytes
+    }
+
+    /// The charge for memory below cluster version 4, in bytes.
     pub fn memory_bytes(&self) -> u64 {
         self.retained_bytes()
             + self.overhead_bytes()
             + LEASE_MEMORY_BYTES * self.leases.len() as u64
     }
 
-    /// Like [`Store::memory_bytes`], if all large values are evicted.
-    ///
-    /// The overhead includes a tombstone for every key. Up to half of it is waived for values of several kilobytes, because
-    /// such a store could otherwise not be ten times as large as memory. The margin above the quota covers the tombstones.
+    /// The charge for memory from cluster version 4 to 9, which leaves out the large values.
     pub fn index_memory_bytes(&self) -> u64 {
         let evictable = self.usage.total.evictable_bytes;
         self.memory_bytes() - evictable - (self.overhead_bytes() / 2).min(evictable / 48)
@@ -251,7 +258,7 @@ impl Store {
         self.view.compact_revision = revision;
         self.usage.compact(revision);
         self.remove_compacted(usize::MAX);
-        self.removed_bytes = 0;
+        (self.removed_bytes, self.view.released_bytes) = (0, 0);
         self.operations = Operations::default();
     }
 
@@ -350,10 +357,10 @@ impl Store {
     }
 }
 
-/// Memory per revision beside its records, in bytes.
+/// The charge for each revision below cluster version 10, in bytes.
 const REVISION_BYTES: u64 = 64;
 
-/// Memory per lease, in bytes.
+/// The charge for each lease below cluster version 10, in bytes.
 pub(crate) const LEASE_MEMORY_BYTES: u64 = 256;
 
 /// The bytes that a lease counts against the backend quota.

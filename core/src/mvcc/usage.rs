@@ -6,14 +6,11 @@
 
 use std::collections::VecDeque;
 
-use super::{PrefixSizes, Record, View};
+use super::{PrefixSizes, Record, View, footprint};
 use crate::api::key::KeyRange;
 
-/// Memory per record beside its bytes: its places in a history and in the event log, and the allocator's rounding.
+/// The charges for each record and for each key below cluster version 10, in bytes.
 const RECORD_INDEX_BYTES: u64 = 48;
-
-/// Memory per key beside its records, in bytes. It includes the tombstone of a later delete, which is never refused.
-/// The tombstone takes this charge over, and frees it when it is compacted.
 const KEY_INDEX_BYTES: u64 = 144;
 
 /// A value up to this length stays in its record and counts against the memory quota. It is the same on all members.
@@ -22,7 +19,7 @@ pub const INLINE_BYTES_MAX: usize = 256;
 const EVICTED_VALUE_BYTES: usize = 32;
 
 /// The memory that is freed when a large value is evicted, and 0 for any other record.
-pub(crate) fn evictable_bytes(record: &Record) -> u64 {
+fn evictable_bytes(record: &Record) -> u64 {
     match record.value_len() {
         ..=INLINE_BYTES_MAX => 0,
         len => (len - EVICTED_VALUE_BYTES) as u64,
@@ -34,10 +31,14 @@ pub(crate) fn evictable_bytes(record: &Record) -> u64 {
 pub(super) struct Amount {
     /// The sum of their [`Record::size`]s.
     pub(super) record_bytes: u64,
-    /// The memory of the indexes that find them.
+    /// The charge for their indexes below cluster version 10.
     pub(super) index_bytes: u64,
     /// The sum of their [`evictable_bytes`].
     pub(super) evictable_bytes: u64,
+    /// The [`footprint`] of the puts and their keys.
+    pub(super) taken_bytes: u64,
+    /// That of the tombstones. A key is charged for its tombstone from its creation on, because no delete is refused.
+    pub(super) tombstone_bytes: u64,
 }
 
 /// The usage of a store. It depends only on the retained records.
@@ -56,11 +57,14 @@ struct GarbageQueue(VecDeque<Garbage>);
 
 /// A compaction at this revision or a later one frees so many bytes. There is one for most overwrites, so it is small.
 #[derive(Clone, Copy, Debug)]
+#[repr(Rust, packed(4))]
 struct Garbage {
     revision: i64,
     record_bytes: u32,
     index_bytes: u32,
     evictable_bytes: u32,
+    taken_bytes: u32,
+    tombstone_bytes: u32,
 }
 
 impl Usage {
@@ -102,12 +106,7 @@ impl Usage {
     /// Counts a new record. `previous` is the live record of its key that it replaces.
     #[inline]
     pub(super) fn add(&mut self, record: &Record, previous: Option<&Record>) {
-        self.total.record_bytes += record.size();
-        self.total.evictable_bytes += evictable_bytes(record);
-        self.total.index_bytes += RECORD_INDEX_BYTES;
-        if previous.is_none() {
-            self.total.index_bytes += KEY_INDEX_BYTES;
-        }
+        self.total.add_change(record, previous);
         self.queue.add_change(record, previous);
         if !self.prefix_queues.is_empty() {
             self.prefix_sizes.update(record.key(), |at, bytes| {
@@ -123,6 +122,8 @@ impl Usage {
         self.total.record_bytes -= freed.record_bytes;
         self.total.index_bytes -= freed.index_bytes;
         self.total.evictable_bytes -= freed.evictable_bytes;
+        self.total.taken_bytes -= freed.taken_bytes;
+        self.total.tombstone_bytes -= freed.tombstone_bytes;
         let sizes = self.prefix_sizes.bytes_mut().iter_mut();
         for (bytes, queue) in sizes.zip(&mut self.prefix_queues) {
             *bytes -= queue.take_until(revision).record_bytes;
@@ -166,21 +167,28 @@ impl Garbage {
     /// A compaction keeps all records of its own revision, because a watcher may start there.
     fn of_replaced(put: &Record, next: &Record) -> Self {
         let revision = next.mod_revision().max(put.mod_revision() + 1);
-        Self::new(revision, put, RECORD_INDEX_BYTES)
+        let mut amount = Amount::default();
+        amount.add_record(put);
+        amount.add_replacement(next);
+        Self::new(revision, amount)
     }
 
     fn of_tombstone(tombstone: &Record) -> Self {
-        let index_bytes = RECORD_INDEX_BYTES + KEY_INDEX_BYTES;
-        Self::new(tombstone.mod_revision() + 1, tombstone, index_bytes)
+        let mut amount = Amount::default();
+        amount.add_record(tombstone);
+        amount.add_key(tombstone.key());
+        Self::new(tombstone.mod_revision() + 1, amount)
     }
 
-    fn new(revision: i64, record: &Record, index_bytes: u64) -> Self {
+    fn new(revision: i64, amount: Amount) -> Self {
         let narrow = |bytes| u32::try_from(bytes).expect("a record is smaller than 4 GiB");
         Self {
             revision,
-            record_bytes: narrow(record.size()),
-            index_bytes: narrow(index_bytes),
-            evictable_bytes: narrow(evictable_bytes(record)),
+            record_bytes: narrow(amount.record_bytes),
+            index_bytes: narrow(amount.index_bytes),
+            evictable_bytes: narrow(amount.evictable_bytes),
+            taken_bytes: narrow(amount.taken_bytes),
+            tombstone_bytes: narrow(amount.tombstone_bytes),
         }
     }
 
@@ -192,15 +200,51 @@ impl Garbage {
             record_bytes: self.record_bytes.checked_add(other.record_bytes)?,
             index_bytes: self.index_bytes.checked_add(other.index_bytes)?,
             evictable_bytes: self.evictable_bytes + other.evictable_bytes,
+            taken_bytes: self.taken_bytes.checked_add(other.taken_bytes)?,
+            tombstone_bytes: self.tombstone_bytes.checked_add(other.tombstone_bytes)?,
         })
     }
 }
 
 impl Amount {
+    #[inline]
+    fn add_change(&mut self, record: &Record, previous: Option<&Record>) {
+        self.add_record(record);
+        self.taken_bytes += footprint::of_attachment(record);
+        match previous {
+            Some(previous) => {
+                self.add_replacement(record);
+                self.taken_bytes -= footprint::of_attachment(previous);
+            }
+            None => self.add_key(record.key()),
+        }
+    }
+
+    fn add_record(&mut self, record: &Record) {
+        self.record_bytes += record.size();
+        self.evictable_bytes += evictable_bytes(record);
+        self.index_bytes += RECORD_INDEX_BYTES;
+        self.taken_bytes += footprint::of_record(record);
+    }
+
+    fn add_key(&mut self, key: &[u8]) {
+        self.index_bytes += KEY_INDEX_BYTES;
+        self.taken_bytes += footprint::of_key(key);
+        self.tombstone_bytes += footprint::of_tombstone(key);
+    }
+
+    fn add_replacement(&mut self, next: &Record) {
+        if !next.is_tombstone() {
+            self.taken_bytes += footprint::REPLACED;
+        }
+    }
+
     fn add(&mut self, garbage: Garbage) {
         self.record_bytes += u64::from(garbage.record_bytes);
         self.index_bytes += u64::from(garbage.index_bytes);
         self.evictable_bytes += u64::from(garbage.evictable_bytes);
+        self.taken_bytes += u64::from(garbage.taken_bytes);
+        self.tombstone_bytes += u64::from(garbage.tombstone_bytes);
     }
 }
 
@@ -252,20 +296,25 @@ impl GarbageQueue {
 
 /// Reads the retained records under a prefix.
 fn count(view: &View, prefix: &[u8]) -> (Amount, GarbageQueue) {
-    let (mut amount, mut all) = (Amount::default(), Vec::new());
+    let (mut amount, mut all) = (Amount::default(), Vec::<Garbage>::new());
+    // A range delete leaves two pieces of garbage for each of its keys, which would take much memory until they are sorted.
+    let mut add = |garbage| {
+        let mut recent = all.iter_mut().rev().take(4);
+        match recent.find_map(|it| Some((it.merged(garbage)?, it))) {
+            Some((sum, it)) => *it = sum,
+            None => all.push(garbage),
+        }
+    };
     let histories = view.histories(KeyRange::From(prefix));
     for history in histories.take_while(|it| it.key().starts_with(prefix)) {
         let mut live = None;
         for record in history.retained(view.compact_revision) {
-            amount.record_bytes += record.size();
-            amount.evictable_bytes += evictable_bytes(record);
-            amount.index_bytes += RECORD_INDEX_BYTES;
-            match live.take() {
-                Some(previous) => all.push(Garbage::of_replaced(previous, record)),
-                None => amount.index_bytes += KEY_INDEX_BYTES,
+            amount.add_change(record, live);
+            if let Some(previous) = live.take() {
+                add(Garbage::of_replaced(previous, record));
             }
             match record.is_tombstone() {
-                true => all.push(Garbage::of_tombstone(record)),
+                true => add(Garbage::of_tombstone(record)),
                 false => live = Some(record),
             }
         }

@@ -33,6 +33,7 @@ pub struct View {
     pub(crate) has_evicted: bool,
     /// Counts the changes of where values are. An older view keeps memory or files that this one has released.
     pub(crate) moves: u64,
+    pub(crate) released_bytes: u64,
 }
 
 impl View {
@@ -45,6 +46,7 @@ impl View {
             files: Arc::default(),
             has_evicted: false,
             moves: 0,
+            released_bytes: 0,
         }
     }
 
@@ -56,6 +58,12 @@ impl View {
     /// The oldest readable revision. -1 if the store was never compacted.
     pub fn compact_revision(&self) -> i64 {
         self.compact_revision
+    }
+
+    /// The memory of the index that this member had released before this view, in bytes. An older view keeps at most the
+    /// difference alive.
+    pub fn released_bytes(&self) -> u64 {
+        self.released_bytes
     }
 
     /// The files that have the values of the evicted records.
@@ -135,6 +143,14 @@ impl View {
     /// The records that a revision wrote. Empty if there is no such revision, or background compaction has removed it.
     pub fn records(&self, revision: i64) -> &[Record] {
         self.log.records(revision)
+    }
+
+    /// Replaces a retained record with an equal one.
+    pub(super) fn replace(&mut self, record: Record) {
+        self.moves += 1;
+        self.keyspace
+            .edit(record.key(), |it| (true, it.replace(record.clone())));
+        self.log.replace(record);
     }
 
     /// The revision at which a request for `revision` is read.

@@ -32,7 +32,7 @@ pub enum DiskOp {
     },
     /// Reads from the disk, in any order with other operations. The reply carries the number of the call.
     Read(u64, Read),
-    /// Stores values of an incoming snapshot, in order with the checkpoints. The reply is [`DiskReply::Staged`].
+    /// Stores parts of an incoming snapshot, in order with the checkpoints. The reply is [`DiskReply::Staged`].
     Stage(u64, Stage),
 }
 
@@ -44,7 +44,7 @@ pub enum Read {
     Entries(Range<u64>),
 }
 
-/// Values of an incoming snapshot that do not fit into memory.
+/// The parts of an incoming snapshot that do not fit into memory.
 pub struct Stage {
     /// Its address identifies the transfer. Once the member has dropped it, the files of the transfer are not needed.
     pub transfer: Arc<()>,
@@ -52,6 +52,21 @@ pub struct Stage {
     pub records: Vec<mvcc::Record>,
     /// Whether no more follow.
     pub is_last: bool,
+    /// The next bytes of the index file, if not even the index fits.
+    pub index: Vec<u8>,
+    /// Comes with the last of those bytes, and makes the files the newest checkpoint. The older one stays until a start has
+    /// loaded it.
+    pub checkpoint: Option<Box<StagedCheckpoint>>,
+}
+
+/// What the manifest of a staged snapshot needs besides its files.
+pub struct StagedCheckpoint {
+    /// The index of the last entry in the snapshot.
+    pub index: u64,
+    /// Longer values are in the value files.
+    pub inline_bytes: usize,
+    /// The encoded [`SnapshotMetadata`](crate::state::checkpoint::SnapshotMetadata).
+    pub metadata: Vec<u8>,
 }
 
 /// The result of a [`DiskOp::Read`] or a [`DiskOp::Stage`].

@@ -69,6 +69,8 @@ pub(crate) struct Outbox {
     confirmed_ticket: u64,
     /// The channels that wait for a [`DiskReply`], by the number of the call.
     disk_calls: BTreeMap<u64, OneshotSenderOf<TypeConfig, DiskReply>>,
+    /// The outgoing snapshots that hold a view. See [`Outbox::add_reader`].
+    pub(super) readers: BTreeMap<u64, (u64, OneshotSenderOf<TypeConfig, ()>)>,
     pending_writes: VecDeque<(u64, PendingWrite)>,
     /// The index of the snapshot that is installed once it is durable, and the channel that waits for that.
     checkpoint: Option<(u64, OneshotSenderOf<TypeConfig, CheckpointResult>)>,
@@ -176,6 +178,22 @@ impl Outbox {
         self.checkpoint = Some((checkpoint.index, sender));
         self.disk.push_back(DiskOp::Checkpoint(checkpoint.into()));
         receiver
+    }
+
+    /// The receiver resolves when a view with these [released bytes](crate::mvcc::View::released_bytes) must be dropped.
+    pub(super) fn add_reader(
+        &mut self,
+        number: u64,
+        released_bytes: u64,
+    ) -> OneshotReceiverOf<TypeConfig, ()> {
+        let (sender, receiver) = TypeConfig::oneshot();
+        self.readers.insert(number, (released_bytes, sender));
+        receiver
+    }
+
+    /// Ends the outgoing snapshots whose views are older. This must run inside the executor.
+    pub(crate) fn end_readers(&mut self, released_bytes_min: u64) {
+        self.readers.retain(|_, it| it.0 >= released_bytes_min);
     }
 
     /// Starts the operation that `op` builds from the number of the call. The receiver resolves with its reply.

@@ -1,4 +1,5 @@
-//! Receives a snapshot in chunks and decodes it. Values beyond half of their budget go straight to files.
+//! Receives a snapshot in chunks and decodes it. Values beyond half of their budget go straight to files, and so does
+//! an index for which there is no room (`spool.rs`).
 //!
 //! A repeated chunk is acknowledged again. Once all chunks have arrived, a repeat of the last one is a request for the
 //! result of the installation. While the installation is running, only the newest such request is answered when it
@@ -12,13 +13,18 @@ use std::time::Duration;
 
 use openraft::raft::SnapshotResponse;
 
+pub(crate) use self::spool::Receiver;
+use self::spool::Spool;
 use super::disk_op::Stage as StagedValues;
 use super::network::Reply;
 use super::snapshot_send::{self, Chunk, DISTANT_CHUNKS_MAX};
 use super::state_machine::snapshot_from;
-use super::types::{Snapshot, Vote};
+use super::types::{LogId, Snapshot, Vote};
 use crate::config::ValueConfig;
+use crate::mvcc::{Record, View};
 use crate::storage::checkpoint::Decoder;
+
+mod spool;
 
 /// The minimum time without chunks after which an incomplete snapshot is dropped.
 const TIMEOUT_MIN: Duration = Duration::from_secs(30);
@@ -47,6 +53,8 @@ enum Stage {
 
 struct PartialSnapshot {
     decoder: Decoder,
+    /// `None` until the preamble has shown whether the snapshot needs one.
+    spool: Option<Option<Spool>>,
     /// Identifies the transfer to the disk, once values have gone there.
     staged: Option<Arc<()>>,
     /// The chunk that is decoded next.
@@ -79,13 +87,21 @@ pub(crate) enum ChunkResult {
     Complete {
         /// The leader that sent it.
         vote: Vote,
-        /// The snapshot to install.
-        snapshot: Box<Snapshot>,
+        snapshot: Received,
         /// Where the result goes.
         installation: SharedInstallation,
     },
     /// The transfer was dropped for this reason.
     Rejected(String),
+}
+
+/// A snapshot that has passed its checksums.
+pub(crate) struct Received {
+    pub(crate) position: Option<LogId>,
+    /// See [`continues`].
+    pub(crate) continues: bool,
+    /// `None` if it has gone to the disk.
+    pub(crate) in_memory: Option<Box<Snapshot>>,
 }
 
 /// The reply that tells a leader that its snapshot is installed. If `own` is newer than the leader's vote, it tells the
@@ -126,7 +142,13 @@ impl IncomingSnapshot {
     }
 
     /// Handles a chunk. `call` is the number of its request.
-    pub(crate) fn handle_chunk(&mut self, call: u64, chunk: Chunk, now: Duration) -> ChunkResult {
+    pub(crate) fn handle_chunk(
+        &mut self,
+        call: u64,
+        chunk: Chunk,
+        now: Duration,
+        receiver: Receiver<'_>,
+    ) -> ChunkResult {
         let transfer = (chunk.vote.leader_id.term, chunk.transfer);
         if self.newest < Some(transfer) {
             self.newest = Some(transfer);
@@ -135,6 +157,7 @@ impl IncomingSnapshot {
             decoder.limit_values(self.values.inline_bytes, self.values.budget_bytes / 2);
             self.stage = Stage::Receiving(Box::new(PartialSnapshot {
                 decoder,
+                spool: None,
                 staged: None,
                 next: 0,
                 early: BTreeMap::new(),
@@ -154,31 +177,31 @@ impl IncomingSnapshot {
         };
         incoming.last_chunk_at = now;
         let vote = chunk.vote;
-        let handled = incoming.handle_chunk(chunk);
+        let handled = incoming.handle_chunk(chunk, receiver, self.values.inline_bytes);
         self.overflow = incoming.take_overflow(handled == Ok(true));
         match handled {
             Ok(false) => ChunkResult::Acknowledged,
-            Ok(true) => self.finish(vote),
+            Ok(true) => self.finish(vote, &receiver.store.view),
             Err(reason) => self.give_up(reason),
         }
     }
 
-    /// The values that must be on disk before the last chunk is acknowledged or its snapshot is installed.
+    /// What must be on disk before the last chunk is acknowledged or its snapshot is installed.
     pub(crate) fn take_overflow(&mut self) -> Option<StagedValues> {
         self.overflow.take()
     }
 
-    fn finish(&mut self, vote: Vote) -> ChunkResult {
+    fn finish(&mut self, vote: Vote, own: &View) -> ChunkResult {
         let Stage::Receiving(incoming) = std::mem::take(&mut self.stage) else {
             return self.give_up("no chunks have arrived".into());
         };
-        match decode(incoming.decoder) {
+        match incoming.finish(own) {
             Ok(snapshot) => {
                 let installation = SharedInstallation::default();
                 self.stage = Stage::Complete(Rc::clone(&installation));
                 ChunkResult::Complete {
                     vote,
-                    snapshot: Box::new(snapshot),
+                    snapshot,
                     installation,
                 }
             }
@@ -215,15 +238,28 @@ impl IncomingSnapshot {
 impl PartialSnapshot {
     fn take_overflow(&mut self, is_last: bool) -> Option<StagedValues> {
         let records = self.decoder.take_overflow();
-        (!records.is_empty() || is_last && self.staged.is_some()).then(|| StagedValues {
-            transfer: Arc::clone(self.staged.get_or_insert_default()),
-            records,
-            is_last,
+        let (index, checkpoint) = match &mut self.spool {
+            Some(Some(spool)) => spool.push(&self.decoder.pass_records(), is_last),
+            _ => Default::default(),
+        };
+        (!records.is_empty() || !index.is_empty() || is_last && self.staged.is_some()).then(|| {
+            StagedValues {
+                transfer: Arc::clone(self.staged.get_or_insert_default()),
+                records,
+                is_last,
+                index,
+                checkpoint,
+            }
         })
     }
 
     /// Handles a chunk. Returns whether the last one is decoded.
-    fn handle_chunk(&mut self, chunk: Chunk) -> Result<bool, String> {
+    fn handle_chunk(
+        &mut self,
+        chunk: Chunk,
+        receiver: Receiver<'_>,
+        inline_bytes: usize,
+    ) -> Result<bool, String> {
         if chunk.number < self.next {
             return Ok(false);
         }
@@ -234,6 +270,16 @@ impl PartialSnapshot {
         while let Some(chunk) = self.early.remove(&self.next) {
             let pushed = self.decoder.push(&chunk.frame);
             pushed.map_err(|error| error.to_string())?;
+            if self.spool.is_none()
+                && let Some(preamble) = self.decoder.preamble()
+                && self
+                    .spool
+                    .insert(Spool::if_needed(receiver, preamble, inline_bytes)?)
+                    .is_some()
+            {
+                self.decoder.limit_values(inline_bytes, 0);
+                self.decoder.pass_records();
+            }
             self.next += 1;
             if chunk.last {
                 return Ok(true);
@@ -241,11 +287,42 @@ impl PartialSnapshot {
         }
         Ok(false)
     }
+
+    fn finish(self, own: &View) -> Result<Received, String> {
+        if let Some(spool) = self.spool.flatten().filter(|_| self.decoder.is_closed()) {
+            return Ok(Received {
+                position: Some(spool.position),
+                continues: spool.continues(),
+                in_memory: None,
+            });
+        }
+        let (store, about) = self.decoder.finish().map_err(|error| error.to_string())?;
+        let continues = continues(
+            own,
+            (store.revision(), store.compact_revision()),
+            |newest| newest == store.view.records(own.revision()),
+        );
+        let snapshot = snapshot_from(store, &about).map_err(|error| error.to_string())?;
+        Ok(Received {
+            position: snapshot.meta.last_log_id,
+            continues,
+            in_memory: Some(snapshot.into()),
+        })
+    }
 }
 
-fn decode(decoder: Decoder) -> Result<Snapshot, String> {
-    let (store, about) = decoder.finish().map_err(|error| error.to_string())?;
-    snapshot_from(store, &about).map_err(|error| error.to_string())
+/// Whether a later state has the newest revision of `own` unchanged, as far as compaction lets it tell.
+fn continues(
+    own: &View,
+    (revision, compact_revision): (i64, i64),
+    has_exactly: impl FnOnce(&[Record]) -> bool,
+) -> bool {
+    let newest = own.revision();
+    if revision < newest || compact_revision < own.compact_revision() {
+        return false;
+    }
+    // A compaction keeps only what is still valid of a revision.
+    newest <= compact_revision || has_exactly(own.records(newest))
 }
 
 #[cfg(test)]

@@ -3,6 +3,8 @@
 //! The last chunk, too, is acknowledged on arrival, not when the snapshot is installed. The sender then asks for the
 //! result of the installation by resending the last chunk, which is small, and the peer replies once it has a result.
 //! Any chunk is resent if it or its reply may have been lost.
+//!
+//! A peer may restart to load the snapshot, and has then forgotten the transfer. An empty append shows whether it has the state.
 
 use std::collections::VecDeque;
 use std::future::Future;
@@ -23,7 +25,8 @@ use super::outbox::SharedOutbox;
 use super::rpc::{Call, CallError};
 use super::runtime::{Instant, Stepped};
 use super::state_machine::describe;
-use super::types::{Snapshot, TypeConfig, Vote};
+use super::transfers::Transfer;
+use super::types::{Append, AppendResponse, LogId, Snapshot, TypeConfig, Vote};
 use super::values;
 use crate::storage::checkpoint::Encoder;
 
@@ -107,6 +110,13 @@ pub(super) struct SnapshotSender {
     pub(super) chunk_bytes: usize,
 }
 
+/// How far a transfer has come.
+#[derive(Default)]
+struct Sent {
+    report: Option<Transfer>,
+    last: Option<Chunk>,
+}
+
 /// Sends a snapshot and waits until it is installed. After a failure nothing more of it is sent.
 pub(super) async fn send(
     sender: &SnapshotSender,
@@ -114,8 +124,11 @@ pub(super) async fn send(
     snapshot: Snapshot,
     cancel: impl Future<Output = ReplicationClosed>,
 ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
-    let transfer = pin!(sender.transfer(vote, snapshot));
-    match select(transfer, pin!(cancel)).await {
+    let reader = sender.outbox.borrow_mut().next_number();
+    let (transfer, cancel) = (pin!(sender.transfer(reader, vote, snapshot)), pin!(cancel));
+    let result = select(transfer, cancel).await;
+    sender.outbox.borrow_mut().readers.remove(&reader);
+    match result {
         Either::Left((Ok(Reply::Snapshot(response)), _)) => Ok(response),
         Either::Left((Ok(_), _)) => Err(mismatched().into()),
         Either::Left((Err(reason), _)) => Err(unreachable_peer(reason).into()),
@@ -124,9 +137,42 @@ pub(super) async fn send(
 }
 
 impl SnapshotSender {
-    /// Waits until the member allows the snapshot, sends all chunks, then asks for the result. Returns the first reply
-    /// that is not an acknowledgement.
-    async fn transfer(&self, vote: Vote, snapshot: Snapshot) -> Result<Reply, String> {
+    /// Sends all chunks, then asks for the result. Returns the first reply that is not an acknowledgement.
+    async fn transfer(&self, reader: u64, vote: Vote, snapshot: Snapshot) -> Result<Reply, String> {
+        let (position, released_bytes) = (
+            snapshot.meta.last_log_id,
+            snapshot.snapshot.view.kv.released_bytes(),
+        );
+        let ended = self.outbox.borrow_mut().add_reader(reader, released_bytes);
+        let mut sent = Sent::default();
+        // The snapshot is dropped here, so that it does not stay in memory while the peer installs it.
+        let mut reply = match select(pin!(self.send_chunks(vote, snapshot, &mut sent)), ended).await
+        {
+            Either::Left((reply, _)) => reply,
+            Either::Right(_) => Err("the snapshot keeps too much compacted data in memory".into()),
+        };
+        let Some((report, last)) = sent.report.zip(sent.last) else {
+            return reply;
+        };
+        if let Ok(Reply::Acknowledged) = reply {
+            reply = self.await_installation(&last).await;
+        }
+        // A restart may also have cost the acknowledgements of the last chunks.
+        if reply.is_err() && self.has_state(vote, position).await {
+            reply = Ok(Reply::Snapshot(SnapshotResponse::new(vote)));
+        }
+        report.end(matches!(reply, Ok(Reply::Snapshot(_))));
+        reply
+    }
+
+    /// Waits until the member allows the snapshot, and sends it. Returns the reply to the last chunk, or the first one that is
+    /// not an acknowledgement.
+    async fn send_chunks(
+        &self,
+        vote: Vote,
+        snapshot: Snapshot,
+        sent: &mut Sent,
+    ) -> Result<Reply, String> {
         let link = self.outbox.borrow().link(self.target);
         let notice = link.notice_at(Instant::now().to_epoch());
         if notice.is_some_and(|it| !it.takes_entries && !it.wants_snapshot) {
@@ -141,11 +187,12 @@ impl SnapshotSender {
             .await
             .map_err(|_| "no other voter confirms the state")?;
         let transfer = self.outbox.borrow_mut().next_number();
+        let peak_bytes = snapshot.snapshot.view.peak_bytes;
         let (view, description) = describe(&snapshot.meta, *snapshot.snapshot.view);
-        let about = description.encode();
+        let about = description.encode_for_peer(peak_bytes);
         let files = Arc::clone(view.files());
         let mut frames = Encoder::with_frames(view, &about, self.chunk_bytes);
-        let report = self.outbox.borrow().transfers.begin(self.target, true);
+        sent.report = Some(self.outbox.borrow().transfers.begin(self.target, true));
         let mut pending = VecDeque::new();
         let (mut number, mut window) = (0, Window::new(CHUNKS_MAX, DISTANT_CHUNKS_MAX));
         loop {
@@ -157,6 +204,7 @@ impl SnapshotSender {
                 let last = frames.is_finished();
                 let chunk = Chunk::new(vote, transfer, number, last, frame.into());
                 number += 1;
+                sent.last = last.then(|| chunk.clone());
                 let call = self.start(&chunk, chunk_timeout(self.timeout));
                 pending.push_back((chunk, call));
             }
@@ -165,14 +213,7 @@ impl SnapshotSender {
             };
             let began = Instant::now() - call.elapsed();
             match self.await_acknowledgement(&chunk, call).await? {
-                Reply::Acknowledged if chunk.last => {
-                    // Otherwise the snapshot would stay in memory while the peer installs it.
-                    drop((frames, files));
-                    let reply = self.await_installation(&chunk).await;
-                    report.end(matches!(reply, Ok(Reply::Snapshot(_))));
-                    return reply;
-                }
-                Reply::Acknowledged => {
+                Reply::Acknowledged if !chunk.last => {
                     let round_trip = self.outbox.borrow().link(self.target).round_trip.min();
                     window.acknowledge(1, pending.len() + 1, Instant::now() - began, round_trip);
                 }
@@ -189,25 +230,51 @@ impl SnapshotSender {
     /// Waits for the reply to a chunk, and sends the chunk again if it may be lost.
     async fn await_acknowledgement(&self, chunk: &Chunk, call: Call) -> Result<Reply, String> {
         let time = chunk_timeout(self.timeout);
-        self.send_until_reply(chunk, call, time, time * CHUNK_TRIES)
-            .await
+        self.send_until_reply(
+            || Request::Chunk(chunk.clone()),
+            call,
+            time,
+            time * CHUNK_TRIES,
+        )
+        .await
     }
 
     /// Asks for the result of the installation after the peer has received everything.
     async fn await_installation(&self, last: &Chunk) -> Result<Reply, String> {
-        let call = self.start(last, self.timeout);
-        let reply = self.send_until_reply(last, call, self.timeout, self.install_timeout);
-        match reply.await? {
+        match self.ask_installer(|| Request::Chunk(last.clone())).await? {
             // The peer has restarted, and has only the last chunk.
             Reply::Acknowledged => Err("the peer has lost the snapshot".into()),
             other => Ok(other),
         }
     }
 
-    /// Sends a chunk again after each `time` without a reply, until `limit` has passed.
+    /// Whether the peer has everything up to `position`.
+    async fn has_state(&self, vote: Vote, position: Option<LogId>) -> bool {
+        let probe = || {
+            Request::Append(Append {
+                vote,
+                prev_log_id: position,
+                entries: Vec::new(),
+                leader_commit: None,
+            })
+        };
+        matches!(
+            self.ask_installer(probe).await,
+            Ok(Reply::Append(AppendResponse::Success))
+        )
+    }
+
+    /// Repeats a request for as long as the peer may take to install a snapshot.
+    async fn ask_installer(&self, request: impl Fn() -> Request) -> Result<Reply, String> {
+        let call = Call::start(&self.outbox, self.target, request(), self.timeout);
+        self.send_until_reply(request, call, self.timeout, self.install_timeout)
+            .await
+    }
+
+    /// Sends a request again after each `time` without a reply, until `limit` has passed.
     async fn send_until_reply(
         &self,
-        chunk: &Chunk,
+        request: impl Fn() -> Request,
         mut call: Call,
         time: Duration,
         limit: Duration,
@@ -218,7 +285,7 @@ impl SnapshotSender {
                 Ok(reply) => return Ok(reply),
                 Err(CallError::Lost(_)) if Instant::now() < end => {
                     Stepped::sleep(LOSS_PAUSE).await;
-                    call = self.start(chunk, time);
+                    call = Call::start(&self.outbox, self.target, request(), time);
                 }
                 Err(error) => return Err(error.to_string()),
             }

@@ -259,6 +259,8 @@ impl StateMachineData {
     fn install(&mut self, meta: &SnapshotMeta, data: &SnapshotData, index: u64) {
         let applied = self.last_applied.index();
         assert!(Some(index) >= applied, "a snapshot undoes no entry");
+        let old = self.state.kv();
+        let released_bytes = old.view.released_bytes + old.peak_bytes();
         *self = Self {
             replaced_by_snapshot: true,
             installed: Some(index),
@@ -266,6 +268,7 @@ impl StateMachineData {
             memory: self.memory,
             ..Self::at(State::from_view(&data.view, index), meta.clone())
         };
+        self.state.kv_mut().view.released_bytes = released_bytes;
     }
 
     pub(crate) fn snapshot(&self) -> Snapshot {

@@ -36,7 +36,7 @@ impl PeerMessage {
             }
             Body::Request(Request::Chunk(chunk)) => chunk.bytes(),
             Body::Request(Request::Values(records)) | Body::Reply(Reply::Values(records)) => {
-                records.iter().map(|it| it.as_bytes().len()).sum()
+                records.iter().map(|it| it.stored_len()).sum()
             }
             Body::Forwarded(Forwarded::Proposals { proposals, .. }) => {
                 let commands = proposals.iter().map(|(_, command)| command);

@@ -47,7 +47,13 @@ pub struct SnapshotMetadata {
 impl SnapshotMetadata {
     /// Encodes the metadata. The cost grows with the number of leases.
     pub fn encode(&self) -> Vec<u8> {
+        self.encode_for_peer(0)
+    }
+
+    /// Like [`SnapshotMetadata::encode`], with the memory that the state needs.
+    pub(crate) fn encode_for_peer(&self, peak_bytes: u64) -> Vec<u8> {
         let written = EncodedMetadata {
+            peak_bytes,
             meta: self.meta.clone(),
             members: self.members.clone(),
             leases: self.leases.terms().collect(),
@@ -81,6 +87,9 @@ pub(crate) struct EncodedMetadata {
     pub(crate) cluster: ClusterState,
     #[prost(message, optional, tag = "8")]
     pub(crate) quotas: Option<Quotas>,
+    /// [`Store::peak_bytes`](crate::mvcc::Store::peak_bytes) in a snapshot for a peer. Release 0.2.0 leaves it at 0.
+    #[prost(uint64, tag = "9")]
+    pub(crate) peak_bytes: u64,
 }
 
 /// The metadata of a checkpoint is invalid.

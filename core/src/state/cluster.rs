@@ -32,7 +32,8 @@ use crate::api::history::{Fork, Forks};
 /// | 7 | unreleased | forks record what they leave; an added member is unchecked at first; a learner cannot block a new list |
 /// | 8 | unreleased | the limits from disks and memory are those of a quorum; a member in trouble drops out; limits on compared values and on users and roles |
 /// | 9 | unreleased | the files `identity` and `version` are in the folder `member` |
-pub const VERSION: u32 = 9;
+/// | 10 | unreleased | memory is charged as it is taken, and tombstones have a reserve of their own |
+pub const VERSION: u32 = 10;
 
 /// The cluster version of the oldest release whose data this release opens, and whose members it works with.
 pub const OLDEST_VERSION: u32 = 6;
@@ -77,6 +78,10 @@ pub struct ClusterState {
     /// as having no room. It is updated only if that changes a limit, or if one of them returns.
     #[prost(fixed64, repeated, tag = "8")]
     pub absent: Vec<u64>,
+    /// The memory that is not charged, so that a store which fitted before cluster version 10 still fits. It is 0 unless that
+    /// store had very long keys, and shrinks as they are compacted away.
+    #[prost(uint64, tag = "9")]
+    pub memory_credit_bytes: u64,
 }
 
 impl ClusterState {

@@ -46,7 +46,7 @@ impl Digest {
 
     /// Adds one record written by an entry.
     pub(super) fn add_record(&mut self, record: &Record) {
-        self.update(record.as_bytes());
+        self.0 = record.append_to_crc(self.0);
     }
 
     /// Adds the revisions and the result of an entry, after all its records.

@@ -37,6 +37,9 @@ pub struct Published {
     pub bytes_in_use: u64,
     /// Bytes that compactions have freed since this member started or installed a snapshot.
     pub removed_bytes: u64,
+    /// A view whose [`View::released_bytes`] are below this keeps memory that the member needs, so its reader must be ended.
+    /// It rises only under [pressure](crate::config::MemoryPressure).
+    pub released_bytes_min: u64,
     /// The total length of the large values that are in memory.
     pub resident_value_bytes: u64,
     /// The usage that counts against the limits.
@@ -123,6 +126,7 @@ impl Published {
             quotas: Arc::default(),
             prefix_sizes: PrefixSizes::default(),
             removed_bytes: 0,
+            released_bytes_min: 0,
             resident_value_bytes: 0,
             leases: Leases::default(),
             bytes_in_use,

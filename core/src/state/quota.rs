@@ -26,7 +26,7 @@ use crate::api::key::KeyRange;
 use crate::auth::AuthStore;
 use crate::mvcc::leases::Leases;
 use crate::mvcc::store::{LEASE_MEMORY_BYTES, LEASE_QUOTA_BYTES};
-use crate::mvcc::{PrefixSizes, Record, Store, View};
+use crate::mvcc::{PrefixSizes, Record, Store, View, footprint};
 
 /// The entries of lower cluster versions were applied without a check of the quotas.
 pub(super) const CHECKED_AT_APPLY_SINCE: u32 = 3;
@@ -37,12 +37,18 @@ const EVICTED_SINCE: u32 = 4;
 /// The first cluster version in which the room of a quorum decides, and not that of the smallest voter.
 pub const QUORUM_ROOM_SINCE: u32 = 8;
 
+/// The first cluster version at which memory is charged by its [`footprint`].
+pub(super) const FOOTPRINT_SINCE: u32 = 10;
+
 /// The leases of one owner may take this part of each quota.
 const LEASE_SHARE_DIVISOR: u64 = 8;
 
 /// Users, roles and prefix quotas may take this part of each quota besides, or so many bytes if that is more.
 const SETTINGS_SHARE_DIVISOR: u64 = 8;
 const SETTINGS_BYTES_MIN: u64 = 4 << 20;
+
+/// Their part of the memory quota from [`FOOTPRINT_SINCE`] on, when that quota leaves less headroom.
+const SETTINGS_MEMORY_DIVISOR: u64 = 13;
 
 /// A quota, and the member that published it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -111,10 +117,12 @@ impl Usage {
     pub fn of(store: &Store, cluster: &ClusterState) -> Self {
         Self {
             bytes: store.retained_bytes() + LEASE_QUOTA_BYTES * store.leases().len() as u64,
-            memory_bytes: if cluster.version >= EVICTED_SINCE {
-                store.index_memory_bytes()
-            } else {
-                store.memory_bytes()
+            memory_bytes: match cluster.version {
+                FOOTPRINT_SINCE.. => {
+                    charged_memory(store).saturating_sub(cluster.memory_credit_bytes)
+                }
+                EVICTED_SINCE.. => store.index_memory_bytes(),
+                _ => store.memory_bytes(),
             },
         }
     }
@@ -135,13 +143,12 @@ impl Usage {
     pub fn bytes_max(self, limits: Limits) -> Option<u64> {
         let by_memory = limits.memory.map(|limit| {
             let free = limit.bytes.saturating_sub(self.memory_bytes);
-            // An almost empty store says nothing about its future values, so they are assumed to be large.
-            let assumed = limit.bytes;
-            let (bytes, memory) = (
-                self.bytes.saturating_add(assumed),
-                (self.memory_bytes + assumed / 64).max(1),
-            );
-            let more = u128::from(free) * u128::from(bytes.max(memory)) / u128::from(memory);
+            // An almost empty store says nothing about its future values, so they are assumed to be large. That assumption
+            // fades until a sixteenth of the memory is used.
+            let assumed = (limit.bytes / 16).saturating_sub(self.memory_bytes) / 4;
+            let bytes = u128::from(self.bytes) + 64 * u128::from(assumed);
+            let more =
+                u128::from(free) * bytes.max(1) / u128::from(self.memory_bytes + assumed).max(1);
             self.bytes
                 .saturating_add(u64::try_from(more).unwrap_or(u64::MAX))
         });
@@ -150,6 +157,22 @@ impl Usage {
             .chain(limits.backend.map(|it| it.bytes))
             .min()
     }
+}
+
+/// A memory quota together with the reserve for tombstones, in bytes.
+pub fn with_tombstone_reserve(quota: u64) -> u64 {
+    (quota / 5).saturating_mul(7)
+}
+
+/// What the puts take, or the quota whose reserve suffices for their tombstones if that is more. No delete raises it.
+fn charged_memory(store: &Store) -> u64 {
+    store.taken_bytes().max(store.peak_bytes() * 5 / 7)
+}
+
+/// The credit with which a store is charged at most five thirds of what it was before [`FOOTPRINT_SINCE`]. The quota that
+/// follows from a memory limit has grown by at least that factor.
+pub(super) fn needed_credit(store: &Store) -> u64 {
+    charged_memory(store).saturating_sub(store.index_memory_bytes() * 5 / 3)
 }
 
 /// The parts of a state that are needed to check a request against the quotas.
@@ -217,12 +240,13 @@ impl Space<'_> {
         }
         let bytes = self.auth.bytes()
             + (self.quotas.encoded_len() + command.request().encoded_len()) as u64;
-        let exceeds =
-            |limit: Limit| bytes > (limit.bytes / SETTINGS_SHARE_DIVISOR).max(SETTINGS_BYTES_MIN);
-        let exceeded = self
-            .measures()
-            .into_iter()
-            .find(|it| it.1.is_some_and(exceeds));
+        let exceeded = self.measures().into_iter().find(|(_, limit, error)| {
+            let divisor = match (error, self.cluster.version) {
+                (SpaceError::Memory, FOOTPRINT_SINCE..) => SETTINGS_MEMORY_DIVISOR,
+                _ => SETTINGS_SHARE_DIVISOR,
+            };
+            limit.is_some_and(|it| bytes > (it.bytes / divisor).max(SETTINGS_BYTES_MIN))
+        });
         exceeded.map_or(Ok(()), |it| Err(it.2))
     }
 
@@ -235,8 +259,12 @@ impl Space<'_> {
         let exceeds = |limit: Option<Limit>, lease_bytes: u64| {
             limit.is_some_and(|it| leases * lease_bytes > it.bytes / LEASE_SHARE_DIVISOR)
         };
+        let memory_bytes = match self.cluster.version {
+            FOOTPRINT_SINCE.. => footprint::LEASE,
+            _ => LEASE_MEMORY_BYTES,
+        };
         match exceeds(self.limits.backend, LEASE_QUOTA_BYTES)
-            || exceeds(self.limits.memory, LEASE_MEMORY_BYTES)
+            || exceeds(self.limits.memory, memory_bytes)
         {
             true => Err(SpaceError::Leases),
             false => Ok(()),

@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 use metastore_proto::etcdserverpb::LeaseGrantRequest;
 
 use super::State;
-use super::quota::{CHECKED_AT_APPLY_SINCE, Limits, Space, Usage};
+use super::cluster::OLDEST_VERSION;
+use super::quota::{CHECKED_AT_APPLY_SINCE, FOOTPRINT_SINCE, Limits, Space, Usage, needed_credit};
 use crate::api::auth::Caller;
 use crate::api::command::{Absence, Command};
 use crate::api::error::ApplyError;
@@ -26,6 +27,19 @@ impl State {
     pub(crate) fn set_learners(&mut self, learners: BTreeSet<u64>) {
         self.learners = learners;
         self.update_limits();
+    }
+
+    pub(super) fn raise_version(&mut self) {
+        let had_old_charge = (OLDEST_VERSION..FOOTPRINT_SINCE).contains(&self.cluster.version);
+        self.cluster.raise_version(&self.members);
+        if had_old_charge && self.cluster.version >= FOOTPRINT_SINCE {
+            self.cluster.memory_credit_bytes = needed_credit(&self.kv);
+        }
+    }
+
+    pub(super) fn reduce_credit(&mut self) {
+        let credit = &mut self.cluster.memory_credit_bytes;
+        *credit = needed_credit(&self.kv).min(*credit);
     }
 
     pub(super) fn update_limits(&mut self) {

@@ -75,6 +75,7 @@ impl State {
             // Where values are is local.
             files: _,
             has_evicted: _,
+            released_bytes: _,
             moves: _,
             revision,
             compact_revision,

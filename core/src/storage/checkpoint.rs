@@ -260,10 +260,9 @@ fn header_frame(revision: i64, compact_revision: i64, extra: &[u8]) -> Vec<u8> {
 }
 
 fn append_record(record: &Record, frame: &mut Vec<u8>) {
-    let bytes = record.as_bytes();
-    let length = u32::try_from(bytes.len()).expect("a record is shorter than 4 GiB");
+    let length = u32::try_from(record.stored_len()).expect("a record is shorter than 4 GiB");
     frame.extend_from_slice(&length.to_le_bytes());
-    frame.extend_from_slice(bytes);
+    record.append_to(frame);
 }
 
 /// Ends a frame of records after `bytes`. The rest begins the next one, which reserves `capacity` bytes.

@@ -3,9 +3,61 @@
 //! mimalloc asks for huge pages. They make a large store faster, but add 27 MiB to an empty one. So a server begins without
 //! them, and allows them once it has grown, for as long as it is busy.
 
+use std::alloc::{GlobalAlloc, Layout};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
-pub use mimalloc::MiMalloc as Allocator;
+use libmimalloc_sys as mi;
+
+/// mimalloc as a global allocator.
+///
+/// The `mimalloc` crate 0.1 always calls the aligned functions. Those may add the alignment to the size, which moves a
+/// block of 190 bytes from the size class of 192 to that of 224.
+pub struct Allocator;
+
+/// Every block of mimalloc has this alignment.
+const NATURAL_ALIGNMENT: usize = 8;
+
+// SAFETY: mimalloc's functions have the contracts of C's, and the plain ones are used only if their alignment is enough.
+unsafe impl GlobalAlloc for Allocator {
+    #[inline]
+    unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
+        // SAFETY: an alignment is a power of two.
+        unsafe {
+            match layout.align() {
+                ..=NATURAL_ALIGNMENT => mi::mi_malloc(layout.size()).cast(),
+                alignment => mi::mi_malloc_aligned(layout.size(), alignment).cast(),
+            }
+        }
+    }
+
+    #[inline]
+    unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
+        // SAFETY: an alignment is a power of two.
+        unsafe {
+            match layout.align() {
+                ..=NATURAL_ALIGNMENT => mi::mi_zalloc(layout.size()).cast(),
+                alignment => mi::mi_zalloc_aligned(layout.size(), alignment).cast(),
+            }
+        }
+    }
+
+    #[inline]
+    unsafe fn realloc(&self, block: *mut u8, layout: Layout, size: usize) -> *mut u8 {
+        // SAFETY: the caller has the block from this allocator.
+        unsafe {
+            match layout.align() {
+                ..=NATURAL_ALIGNMENT => mi::mi_realloc(block.cast(), size).cast(),
+                alignment => mi::mi_realloc_aligned(block.cast(), size, alignment).cast(),
+            }
+        }
+    }
+
+    #[inline]
+    unsafe fn dealloc(&self, block: *mut u8, _: Layout) {
+        // SAFETY: the caller has the block from this allocator.
+        unsafe { mi::mi_free(block.cast()) }
+    }
+}
 
 /// The memory of a process, in bytes, from which huge pages are worth their waste.
 pub const HUGE_PAGES_FROM_BYTES: u64 = 48 << 20;
@@ -61,5 +113,5 @@ pub fn process_status<const N: usize>(fields: [&str; N]) -> [Option<u64>; N] {
 pub fn release_free_memory() {
     avoid_huge_pages();
     // SAFETY: any thread may call this at any time, and it touches no block that is in use.
-    unsafe { libmimalloc_sys::mi_collect(true) }
+    unsafe { mi::mi_collect(true) }
 }

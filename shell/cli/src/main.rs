@@ -143,6 +143,7 @@ fn serve(mut config: Config, warnings: &[String]) -> Result<()> {
         tracing::warn!("{warning}");
     }
     let retired = env::var(RETIRED).ok().and_then(|it| parse_retired(&it));
+    config.has_resumed = env::var_os(RETIRED).is_some_and(|it| it.is_empty());
     let server = match Server::start(&mut config, retired, etcd_data::convert) {
         Err(StartError::Rejoins(it)) => return rejoin(it),
         Err(StartError::Resumes) => return resume(),
@@ -189,9 +190,6 @@ fn rejoin(
 
 /// Like [`rejoin`], for a member that keeps its id and its data.
 fn resume() -> Result<()> {
-    tracing::warn!(
-        "restarting to serve again, because this cluster had removed the member to whose force this one has yielded"
-    );
     allow_huge_pages();
     let Err(error) = restart::with_variable(RETIRED, "");
     Err(error).context("cannot restart this binary; start the member again")

@@ -130,7 +130,7 @@ impl<F: Files> Checkpoints<F> {
     }
 
     /// Durably writes one checkpoint, replacing any that has the same index.
-    fn write(
+    pub(crate) fn write(
         &self,
         index: u64,
         pace: Pace,

@@ -210,7 +210,7 @@ pub fn check_empty<F: Files>(data: &DataDir<F>) -> Result<(), RecoveryError> {
 pub fn open<F: Files>(
     data: &mut DataDir<F>,
     identity: &MemberIdentity,
-    (options, store_options): (WalOptions, StoreOptions),
+    (mut options, store_options): (WalOptions, StoreOptions),
     loading: Loading,
 ) -> Result<OpenedData<F>, RecoveryError> {
     let (files, wal_dir) = (data.files(), data.wal_dir());
@@ -230,6 +230,9 @@ pub fn open<F: Files>(
             torn: None,
             closed_cleanly: false,
         });
+    }
+    if options.replay_bytes_max < u64::MAX {
+        options.replay_bytes_max = options.replay_bytes_max.min(store.room_for_entries());
     }
     let ((mut wal, log, found), mut checkpoint) =
         load_checkpoint_beside(&mut store, newest.as_ref(), loading, || {

@@ -6,6 +6,7 @@
 mod directory;
 mod load;
 mod scrub;
+mod staging;
 mod value_writer;
 
 use std::sync::{Arc, Weak};
@@ -13,7 +14,6 @@ use std::sync::{Arc, Weak};
 use metastore_core::config::ValueConfig;
 use metastore_core::mvcc::values::file_set::{FileId, IndexFile};
 use metastore_core::mvcc::{Damage, FileSet, View};
-use metastore_core::raft::disk_op::{DiskReply, Stage};
 use metastore_core::state::checkpoint::Checkpoint;
 use metastore_core::storage::checkpoint::Encoder;
 use metastore_core::storage::checkpoint::manifest::Manifest;
@@ -21,6 +21,7 @@ use metastore_core::storage::plan::Plan;
 
 use self::directory::{Directory, INDEX};
 pub use self::scrub::Scrub;
+use self::staging::Staged;
 use self::value_writer::ValueWriter;
 use crate::checkpoint_file::{CheckpointError, Checkpoints, Pace};
 use crate::files::Files;
@@ -57,11 +58,9 @@ pub struct StoreFiles<F: Files> {
     options: StoreOptions,
     /// The files of each manifest that the next start may load, with its index. These references keep them on disk.
     manifests: Vec<(u64, Arc<FileSet>)>,
-    /// The incoming snapshot and its values so far.
-    staged: Option<(Weak<()>, StagedValues<F>)>,
+    /// The incoming snapshot and its files so far.
+    staged: Option<(Weak<()>, Result<Staged<F>, String>)>,
 }
-
-type StagedValues<F> = Result<ValueWriter<F>, String>;
 
 /// A durable checkpoint.
 pub struct Written {
@@ -125,33 +124,6 @@ impl<F: Files> StoreFiles<F> {
         })
     }
 
-    /// Writes values of an incoming snapshot.
-    pub fn stage(&mut self, stage: &Stage) -> DiskReply {
-        let transfer = Arc::downgrade(&stage.transfer);
-        let writer = match self.staged.take() {
-            Some((current, writer)) if current.ptr_eq(&transfer) => writer,
-            _ => Ok(self.empty_writer(Pace::Slices)),
-        };
-        let text = |error: CheckpointError| error.to_string();
-        let writer = writer.and_then(|mut it| {
-            it.write(&mut self.dir, &stage.records)
-                .map(|()| it)
-                .map_err(text)
-        });
-        DiskReply::Staged(match stage.is_last {
-            true => writer
-                .and_then(|it| it.finish().map_err(text))
-                .map(|it| Some(it.into())),
-            false => self
-                .staged
-                .insert((transfer, writer))
-                .1
-                .as_ref()
-                .map(|_| None)
-                .map_err(Clone::clone),
-        })
-    }
-
     /// Deletes the files that no manifest, view or transfer needs. Returns whether others are left that the newest manifest
     /// does not name, so that a later call may delete more.
     pub fn remove_unused(&mut self) -> bool {
@@ -195,12 +167,16 @@ impl<F: Files> StoreFiles<F> {
         let mut set = writer.finish()?;
         (set.revision, set.inline_bytes) = (view.revision(), plan.inline_bytes);
         set.is_unfinished = !plan.victims(&set).is_empty();
+        self.sync_names()?;
+        Ok((set, index_bytes))
+    }
+
+    fn sync_names(&self) -> Result<(), CheckpointError> {
         let dir = &self.dir;
         dir.shared
             .files
             .sync_dir(&dir.path)
-            .map_err(CheckpointError::of("fsync", &dir.path))?;
-        Ok((set, index_bytes))
+            .map_err(CheckpointError::of("fsync", &dir.path))
     }
 
     /// Writes the records that the kept index files lack, and those of their values that no file has yet.

@@ -43,6 +43,7 @@ pub(super) fn assemble(
         initial_cluster_token: settings.text("initial-cluster-token"),
         strict_reconfig_check: settings.bool("strict-reconfig-check"),
         force_new_cluster: settings.bool("force-new-cluster"),
+        has_resumed: false,
         auto_promote_learners: settings.bool("auto-promote-learners"),
         avoid_leadership: settings.bool("avoid-leadership"),
         max_learners: settings.unsigned_32("max-learners"),

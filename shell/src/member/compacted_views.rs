@@ -93,6 +93,7 @@ impl CompactedViews {
         let expired = |views: &[CompactedView]| {
             let is_over = |it: &&CompactedView| {
                 it.is_replaced
+                    || it.view.released_bytes() < published.released_bytes_min
                     || it.compacted_at.elapsed() >= self.retention
                     || published.removed_bytes.saturating_sub(it.removed_bytes) > bytes_max
             };

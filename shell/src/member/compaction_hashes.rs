@@ -74,7 +74,7 @@ impl CompactionHasher {
         if Arc::ptr_eq(&before.compactions, &now.compactions) {
             return;
         }
-        let kept_bytes_max = now.limits.memory.map_or(u64::MAX, |it| it.bytes / 4);
+        let kept_bytes_max = now.limits.memory.map_or(u64::MAX, |it| it.bytes / 7);
         self.hashes.0.lock().retain(|it| {
             it.hash.get().is_some()
                 || now.removed_bytes.saturating_sub(it.removed_bytes) <= kept_bytes_max
@@ -195,7 +195,7 @@ mod tests {
             now.removed_bytes = store.removed_bytes();
             now.limits.memory = Some(Limit {
                 member: 1,
-                bytes: 10_000,
+                bytes: 17_500,
             });
             hasher.record(&before, &now);
             while store.remove_compacted(9) == CompactionProgress::More {}

@@ -12,6 +12,7 @@ use metastore_core::api::request::ClientRequest;
 use metastore_core::api::response::{ClientResponse, CommandResponse, MemberInfo};
 use metastore_core::api::standing::{Answer, Question};
 use metastore_core::member::Input;
+use metastore_core::mvcc::View;
 use metastore_core::raft::PeerMessage;
 use metastore_core::state::StateView;
 use metastore_core::state::published::Published;
@@ -21,6 +22,7 @@ use tokio::sync::oneshot;
 use super::lock_call::LockCall;
 use super::pending_calls::{MemberResponse, PendingCall, Token};
 use super::queue::{CallQueue, QueueError};
+use crate::memory::pressure;
 use crate::metrics::{self, PendingProposal, Wait};
 use crate::overload::Call;
 use crate::sync::mpsc::Sender;
@@ -198,6 +200,19 @@ impl MemberHandle {
     /// See [`CallQueue::report`].
     pub(crate) fn report(&self, input: Input) {
         self.queue.report(input);
+    }
+
+    /// Resolves when this member needs the memory that `view` keeps alive. The future does not hold the view.
+    pub(crate) fn needs_memory_of(&self, view: &View) -> impl Future<Output = ()> + use<> {
+        let (member, released_bytes) = (self.clone(), view.released_bytes());
+        async move {
+            while member.published().released_bytes_min <= released_bytes {
+                tokio::time::sleep(pressure::INTERVAL).await;
+            }
+            tracing::warn!(
+                "ending a read that holds much compacted data, because memory is short; raise the memory limit if this recurs"
+            );
+        }
     }
 
     /// The state after the last applied entry. Any thread may ask.

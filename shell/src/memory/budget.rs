@@ -1,13 +1,13 @@
 //! Divides the available memory between the state, its large values and the raft log.
 //!
-//! The state may need twice its size: a lagging member receives a snapshot while it still holds its own state, and
-//! readers and checkpoints retain data that has been compacted or overwritten. The raft log needs memory on top of
-//! that, and twice its size at startup, when it exists both as bytes and as decoded entries.
+//! The state and the reserve for its tombstones may take about four fifths of the limit. The rest is for the program, the raft
+//! log, the values and the calls. `pressure.rs` notices if old views or gaps in the allocator's pages use it up.
 
 use metastore_core::config::ValueConfig;
 use metastore_core::config::{MemberConfig, MemoryShares};
+use metastore_core::state::quota::with_tombstone_reserve;
 
-use super::{MemoryLimit, find_limit};
+use super::{MemoryLimit, find_limit, pressure};
 
 /// How much memory the state and the raft log may use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -16,20 +16,30 @@ pub(crate) struct MemoryBudget {
     limit_bytes: Option<u64>,
     /// The budget of the state in bytes, which is never 0, or `None` if no limit is known.
     pub(crate) state_bytes: Option<u64>,
+    /// The memory that a full state leaves until its keys are deleted, in bytes. The budgets of the calls and of a start follow it.
+    pub(crate) spare_bytes: Option<u64>,
     /// The budget in bytes for the WAL since the last checkpoint, and for the raft log in memory. A large state can
     /// raise both.
     pub(crate) log_bytes: u64,
     /// Which large values stay in memory. They are not part of `state_bytes`.
     pub(crate) values: ValueConfig,
-    /// The size of the index beyond which a start is refused. It is above twice `state_bytes`, because deletes may
-    /// double the size of a full index.
+    /// The size of the index beyond which a start is refused. It includes the reserves for overwrites and tombstones.
     pub(crate) index_bytes_max: u64,
 }
 
 impl MemoryBudget {
     /// Detects the memory limit of this process and logs it. `value_bytes` is `--value-memory-bytes`.
     pub(crate) fn find(value_bytes: Option<u64>) -> Self {
-        let Some(limit) = find_limit() else {
+        let limit = find_limit();
+        pressure::set_limit(
+            limit
+                .as_ref()
+                .map_or(u64::MAX, |it| match it.counts_mappings() {
+                    true => it.usable().saturating_sub(PROGRAM_BYTES),
+                    false => it.usable(),
+                }),
+        );
+        let Some(limit) = limit else {
             tracing::warn!(
                 "found no memory limit for this process, so no request is rejected for lack of memory"
             );
@@ -89,7 +99,7 @@ impl MemoryBudget {
 
     fn with_value_bytes(self, asked: Option<u64>) -> Self {
         let Some(asked) = asked else { return self };
-        let bytes = self.state_bytes.map_or(asked, |it| it.min(asked));
+        let bytes = self.spare_bytes.map_or(asked, |it| it.min(asked));
         if bytes < asked {
             tracing::warn!(
                 asked,
@@ -106,7 +116,16 @@ impl MemoryBudget {
             slack_bytes: self.values.slack_bytes,
             ..ValueConfig::with_budget(bytes)
         };
-        Self { values, ..self }
+        let added = bytes.saturating_sub(self.values.budget_bytes);
+        let state_bytes = self
+            .state_bytes
+            .zip(self.spare_bytes)
+            .map(|(state, spare)| state.saturating_sub(added).max(state_bytes_min(spare)));
+        Self {
+            values,
+            state_bytes,
+            ..self
+        }
     }
 
     /// Adjusts a member's settings to fit this budget.
@@ -134,6 +153,7 @@ impl MemoryBudget {
         Self {
             limit_bytes: None,
             state_bytes: None,
+            spare_bytes: None,
             log_bytes: LOG_BYTES_MAX,
             values: ValueConfig::with_budget(VALUE_BYTES_MAX),
             index_bytes_max: u64::MAX,
@@ -143,11 +163,16 @@ impl MemoryBudget {
     pub(super) fn within(limit: &MemoryLimit) -> Self {
         let log_bytes = (limit.usable() / 16).clamp(LOG_BYTES_MIN, LOG_BYTES_MAX);
         let rest = limit.usable().saturating_sub(PROGRAM_BYTES + 2 * log_bytes);
-        // A third, because the state needs it twice, and the allocator adds to that. Measured with values of 16 bytes
-        // to 100 kB.
+        let spare_bytes = (rest / 3).max(1);
+        let state_bytes = match limit.counts_mappings() {
+            true => 0,
+            false => (limit.usable() / 100 * 58).min(rest / 100 * 78),
+        }
+        .max(state_bytes_min(spare_bytes));
         Self {
             limit_bytes: Some(limit.bytes),
-            state_bytes: Some((rest / 3).max(1)),
+            state_bytes: Some(state_bytes),
+            spare_bytes: Some(spare_bytes),
             log_bytes,
             values: ValueConfig {
                 slack_bytes: log_bytes / 4,
@@ -155,9 +180,15 @@ impl MemoryBudget {
                     (limit.usable() / 32).clamp(LOG_BYTES_MIN, VALUE_BYTES_MAX),
                 )
             },
-            index_bytes_max: (rest / 10 * 7).max(limit.usable() / 4),
+            index_bytes_max: with_tombstone_reserve(state_bytes + state_bytes / 9)
+                .max(limit.usable() / 4),
         }
     }
+}
+
+/// Release 0.2.0 gave the state `spare_bytes`, and such a state may now be charged five thirds as much.
+fn state_bytes_min(spare_bytes: u64) -> u64 {
+    spare_bytes + spare_bytes * 2 / 3
 }
 
 /// The bytes that the index of a store may take at a start under the memory limit of this process.

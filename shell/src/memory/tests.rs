@@ -98,17 +98,19 @@ fn the_escapes_of_the_kernel_are_removed_from_paths() {
 }
 
 #[test]
-fn the_budget_fits_the_state_and_the_raft_log_twice() {
+fn the_budget_fits_the_state_with_its_tombstones_and_any_state_of_release_0_2() {
     let budget = |bytes: u64, source| MemoryBudget::within(&MemoryLimit { bytes, source });
     for bytes in [1, 100 << 20, 300 << 20, 4 << 30, u64::MAX] {
         let MemoryBudget {
             state_bytes,
+            spare_bytes,
             log_bytes,
             ..
         } = budget(bytes, LimitSource::Machine);
         let state_bytes = state_bytes.expect("there is a limit");
         assert!(state_bytes > 0, "0 would be no limit");
-        assert!(state_bytes == 1 || 2 * (state_bytes + log_bytes) < bytes);
+        assert!(state_bytes == 1 || state_bytes / 5 * 7 + 2 * log_bytes < bytes);
+        assert!(state_bytes >= spare_bytes.unwrap() / 3 * 5);
     }
     let address_space = budget(400 << 20, LimitSource::AddressSpace);
     assert!(address_space.state_bytes < budget(400 << 20, LimitSource::Data).state_bytes);

@@ -111,7 +111,8 @@ pub(super) fn open(
     }
     bootstrap.has_force_flag = config.force_new_cluster && has_data;
     if bootstrap.has_force_flag {
-        config.force_new_cluster = force(config, (data, &mut opened), &bootstrap, dialer)?;
+        config.force_new_cluster =
+            !config.has_resumed && force(config, (data, &mut opened), &bootstrap, dialer)?;
     }
     if opened.has_empty_log() {
         let discovered = discovery::resolve(config).map_err(bootstrap_error)?;

@@ -19,7 +19,7 @@ use metastore_disk::store::Scrub;
 use super::options;
 use crate::config::Config;
 use crate::member::handle::MemberHandle;
-use crate::memory::MemoryBudget;
+use crate::memory::{MemoryBudget, pressure};
 use crate::overload::Budgets;
 use crate::{background, metrics};
 
@@ -153,7 +153,10 @@ pub(super) fn smallest_disk(config: &Config) -> u64 {
 /// Allows huge pages during a burst, and returns free memory after it.
 fn manage_memory(new_entries: u64, quiet_since: &mut Instant) {
     if new_entries > QUIET_ENTRIES {
-        metastore_allocator::follow_growth();
+        match pressure::is_half_used() {
+            true => metastore_allocator::avoid_huge_pages(),
+            false => metastore_allocator::follow_growth(),
+        }
         *quiet_since = Instant::now();
     } else if quiet_since.elapsed() >= QUIET_TIME {
         metastore_allocator::release_free_memory();

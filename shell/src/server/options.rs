@@ -131,7 +131,7 @@ pub(super) fn wal_options(config: &Config, memory: MemoryBudget) -> WalOptions {
         sync: !config.unsafe_no_fsync,
         // A start holds the entries as bytes, decoded, and in the state.
         replay_bytes_max: memory
-            .state_bytes
+            .spare_bytes
             .map_or(u64::MAX, |it| (it / 2).max(memory.log_bytes * 3 / 2)),
         ..WalOptions::default()
     }
@@ -181,10 +181,10 @@ pub(super) fn connection_options(
     }
 }
 
-/// What is not set follows the memory: all calls together may take about as much as the state.
+/// What is not set follows the memory: all calls together may take what a full state leaves.
 pub(super) fn load_limits(config: &Config, memory: MemoryBudget) -> LoadLimits {
     const GIB: u64 = 1 << 30;
-    let available = memory.state_bytes.unwrap_or(GIB).clamp(GIB / 16, GIB);
+    let available = memory.spare_bytes.unwrap_or(GIB).clamp(GIB / 16, GIB);
     let or = |set: Option<u64>, default: u64| set.unwrap_or(default * available / GIB);
     let size = |number: u64| usize::try_from(number).unwrap_or(usize::MAX / 4);
     let message_max = message_max(config.max_request_bytes.into());

@@ -3,6 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use metastore_core::member::Input;
+
 use super::connections::ConnectionOptions;
 
 use crate::admin::{certificates, peer_queries, space};
@@ -10,6 +12,8 @@ use crate::config::Console;
 use crate::dispatch::Dispatcher;
 use crate::member::pending_calls::{self, ResponseQueue};
 use crate::member::view_feed::ViewFeed;
+use crate::memory::pressure;
+use crate::metrics;
 use crate::services::kv::pages;
 use crate::services::slow_readers::PATIENCE_TIMEOUTS;
 use crate::services::watch_streams;
@@ -53,6 +57,11 @@ pub(super) fn spawn_once(dispatcher: &Dispatcher) {
     tokio::spawn(peer_queries::serve(Arc::clone(admin)));
     tokio::spawn(Arc::clone(&admin.counters).sample(member()));
     tokio::spawn(certificates::monitor(Arc::clone(admin)));
+    let handle = member();
+    tokio::spawn(pressure::monitor(move |it| {
+        metrics::MEMORY_PRESSURE.set(it as i64);
+        handle.report(Input::MemoryPressure(it));
+    }));
     if admin.console != Console::Off {
         tokio::spawn(space::sample(Arc::clone(admin)));
         tokio::spawn(Arc::clone(&admin.renewals).forget_ended(member()));

@@ -213,7 +213,18 @@ impl MemberThread {
 fn report_stop(member_id: u64, reason: Stop) -> Stopped {
     let (text, place) = match reason {
         Stop::Yielded(_) => unreachable!("a member that has yielded keeps running"),
-        Stop::Resumes => return Stopped::Resumes,
+        Stop::Resumes => {
+            tracing::warn!(
+                "restarting to serve again, because this cluster had removed the member to whose force this one has yielded"
+            );
+            return Stopped::Resumes;
+        }
+        Stop::LoadsSnapshot => {
+            tracing::warn!(
+                "restarting to load the leader's snapshot, because it does not fit into memory beside the old state"
+            );
+            return Stopped::Resumes;
+        }
         Stop::Retired { cluster_id } => {
             return Stopped::Rejoins(Owner {
                 cluster_id,

@@ -1,10 +1,13 @@
-//! Ends a response that holds compacted records and their files for long, because its client hardly reads it.
+//! Ends a response that holds compacted records and their files for long, because its client hardly reads it, or
+//! whose memory the member needs.
 //!
 //! Nobody polls such a response, so a task keeps the time. The rest of the connection goes on.
 
+use std::pin::pin;
 use std::sync::{Arc, Weak};
-use std::task::Poll;
+use std::task::{Poll, Waker};
 
+use futures_util::future::select;
 use futures_util::stream::BoxStream;
 use futures_util::{StreamExt, stream};
 use parking_lot::Mutex;
@@ -25,8 +28,8 @@ struct Watched<T> {
     /// `None` once the response has been ended.
     parts: Option<Parts<T>>,
     read_bytes: usize,
-    /// Whether the next part is being made, which is not the client's fault.
-    is_waiting: bool,
+    /// The waker of the response while its next part is being made, which is not the client's fault.
+    waiting: Option<Waker>,
 }
 
 /// The status with which such a response ends. Clients repeat the call, and watchers resume.
@@ -44,13 +47,22 @@ pub(crate) fn watch<T: Send + 'static>(
     let watched = Arc::new(Mutex::new(Watched {
         parts: Some(parts),
         read_bytes: 0,
-        is_waiting: false,
+        waiting: None,
     }));
-    let task = guard(
-        Arc::downgrade(&watched),
-        Arc::clone(context),
-        compact_revision,
-    );
+    let weak = Arc::downgrade(&watched);
+    let slow = until_slow(Weak::clone(&weak), Arc::clone(context), compact_revision);
+    let needed = context.member.needs_memory_of(&context.published().view);
+    let task = async move {
+        select(pin!(slow), pin!(needed)).await;
+        let Some(watched) = weak.upgrade() else {
+            return;
+        };
+        let mut watched = watched.lock();
+        // This may be the last holder of the compacted history, and freeing much takes a while.
+        let parts = watched.parts.take();
+        tokio::task::spawn_blocking(move || drop(parts));
+        watched.waiting.take().into_iter().for_each(Waker::wake);
+    };
     let task = AbortOnDropHandle::new(tokio::spawn(task));
     let parts = stream::poll_fn(move |cx| {
         let (watched, _task) = (&mut *watched.lock(), &task);
@@ -59,7 +71,7 @@ pub(crate) fn watch<T: Send + 'static>(
             return Poll::Ready(Some(Err(too_slow())));
         };
         let part = parts.poll_next_unpin(cx);
-        watched.is_waiting = part.is_pending();
+        watched.waiting = part.is_pending().then(|| cx.waker().clone());
         if let Poll::Ready(Some(Ok(part))) = &part {
             watched.read_bytes += bytes(part);
         }
@@ -68,7 +80,7 @@ pub(crate) fn watch<T: Send + 'static>(
     parts.boxed()
 }
 
-async fn guard<T: Send + 'static>(
+async fn until_slow<T: Send + 'static>(
     watched: Weak<Mutex<Watched<T>>>,
     context: Arc<Context>,
     compact_revision: i64,
@@ -85,13 +97,11 @@ async fn guard<T: Send + 'static>(
         };
         let mut watched = watched.lock();
         let is_slow = std::mem::take(&mut watched.read_bytes) < READ_BYTES_MIN;
-        if is_slow && !watched.is_waiting && !pause.is_zero() {
+        if is_slow && watched.waiting.is_none() && !pause.is_zero() {
             tracing::warn!(
                 "ending a response that its client hardly reads, because it holds compacted data"
             );
-            // This may be the last holder of the compacted history, and freeing much takes a while.
-            let parts = watched.parts.take();
-            return drop(tokio::task::spawn_blocking(move || drop(parts)));
+            return;
         }
         pause = timeout * PATIENCE_TIMEOUTS;
     }

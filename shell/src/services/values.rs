@@ -8,6 +8,7 @@ use std::sync::Arc;
 use bytes::Buf;
 use futures_util::{StreamExt, stream};
 use metastore_core::mvcc::{LazyMessage, Load, Piece, ValueError, Wait};
+use metastore_core::state::published::Published;
 use metastore_disk::store::Scrub;
 use tonic::Status;
 
@@ -74,10 +75,19 @@ pub(crate) async fn reply<T>(
     mut message: LazyMessage,
     compact_revision: i64,
 ) -> Result<Reply<T>, Status> {
-    let Some(has_known_damage) = message.files().map(|it| it.has_known_damage()) else {
-        return reply::of_read(&request.call, message);
-    };
     let bytes = message.remaining();
+    // Only a response in pieces can be ended when the member needs the memory of its records.
+    let is_crowded = |it: &Published| {
+        it.limits
+            .memory
+            .is_some_and(|limit| it.usage.memory_bytes > limit.bytes / 4)
+    };
+    if message.files().is_none()
+        && (bytes <= 8 * PIECE_BYTES || !is_crowded(&request.context.published()))
+    {
+        return reply::of_read(&request.call, message);
+    }
+    let has_known_damage = message.files().is_some_and(|it| it.has_known_damage());
     message.prepend(reply::prefix(bytes)?.into());
     request
         .call

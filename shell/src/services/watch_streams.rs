@@ -100,8 +100,11 @@ pub(crate) async fn report(thread: usize, patience: Duration, bytes_max: impl Fn
         &metrics::WATCHERS,
         &metrics::SLOW_WATCHERS,
     ];
-    let mut reported = [0; 3];
+    let (mut reported, mut released_bytes_min) = ([0; 3], 0);
     loop {
+        let needed = with_watches(|it| it.streams.source().newest().released_bytes_min);
+        let is_short = std::mem::replace(&mut released_bytes_min, needed) < needed;
+        let patience = if is_short { Duration::ZERO } else { patience };
         with_watches(|it| it.streams.set_bytes_max(bytes_max()));
         if with_watches(|it| it.streams.end_slow(it.origin.elapsed(), patience)) > 0 {
             tracing::warn!(

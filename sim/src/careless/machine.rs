@@ -136,7 +136,7 @@ impl Volume {
         } = self.copy(rng).disk.open().expect(INTACT);
         let view = raft::replay(checkpoint, log).expect(INTACT).view().kv;
         view.held()
-            .flat_map(|it| careless::writes_in(it.as_bytes()).next())
+            .flat_map(|it| careless::writes_in(&it.to_bytes()).next())
             .collect()
     }
 }

@@ -254,6 +254,16 @@ fn perform(cluster: &Rc<Cluster>, process: &Rc<Process>, member: &mut Member) ->
                 cluster.fail(Failure::new("one-history", details));
             }
             Output::Report(report) => note_report(cluster, process, &report),
+            Output::Stop(Stop::LoadsSnapshot) => {
+                cluster.sometimes.saw(Situation::RestartedForSnapshot);
+                process.recording.take();
+                cluster.crash(
+                    process.id,
+                    "to load a snapshot",
+                    std::time::Duration::from_millis(20),
+                );
+                return false;
+            }
             Output::Stop(Stop::ValueLost { .. }) => {
                 values::lost(cluster, process);
                 return false;

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use madsim::time::sleep;
 use metastore_core::api::trouble::{Disk, Trouble};
+use metastore_core::config::MemoryPressure::{Critical, High, Low};
 use metastore_core::config::MemoryShares;
 use metastore_core::member::Input;
 use metastore_core::state::disk_quota::DiskRoom;
@@ -61,6 +62,7 @@ pub(super) async fn watch(cluster: Rc<Cluster>, process: Rc<Process>, memory: Me
     let (id, world) = (process.id, &cluster.world);
     let mut rng = Rng::new(world.seed, &format!("machine {id} {}", process.incarnation));
     let (mut reported, mut found) = (None, (None, now()));
+    let mut pressure = Low;
     while world.machine_faults > 0 && process.alive.get() {
         // The phase with the state `auto` has faults of its own.
         let is_faulty = cluster.faults_enabled.get() && cluster.managed.borrow().is_empty();
@@ -70,6 +72,12 @@ pub(super) async fn watch(cluster: Rc<Cluster>, process: Rc<Process>, memory: Me
             }
             (true, Some(_)) if rng.permille(END_PERMILLE) => set(&cluster, id, None),
             _ => {}
+        }
+        if rng.permille(END_PERMILLE) && is_faulty || !is_faulty && pressure != Low {
+            pressure = [Low, High, Critical][if is_faulty { rng.index(3) } else { 0 }];
+            process
+                .inbox
+                .push(Call::Disk(Input::MemoryPressure(pressure)));
         }
         if found.0 != fault(&cluster, id) {
             found = (fault(&cluster, id), now());

@@ -32,6 +32,7 @@ impl Reports {
                 it.reads_need_no_quorum,
                 (it.wal_stalled_for, it.trouble, it.has_dropped_out),
                 it.bytes_in_use,
+                (it.view.released_bytes(), it.released_bytes_min),
             )
         };
         let has_moved_values = || {

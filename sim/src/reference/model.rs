@@ -54,6 +54,10 @@ impl Model {
             _ if self.kv.revision() > revision => self.sizes.add_revision(&self.kv),
             _ => {}
         }
+        if matches!(command.request(), Request::Compact(_)) && outcome.is_ok() {
+            self.cluster.memory_credit_bytes =
+                self.needed_credit().min(self.cluster.memory_credit_bytes);
+        }
         self.end_alarms();
         outcome
     }
@@ -284,6 +288,9 @@ impl Model {
             (member.name, member.client_urls) = (published.name, published.client_urls);
         }
         let oldest = self.attributes.values().map(|it| it.version).min();
+        if (6..10).contains(&self.cluster.version) && oldest >= Some(10) {
+            self.cluster.memory_credit_bytes = self.needed_credit();
+        }
         self.cluster.version = self.cluster.version.max(oldest.unwrap_or(0));
     }
 

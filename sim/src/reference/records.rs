@@ -17,8 +17,8 @@ use super::difference::same;
 /// A record that survives the compact revision. A tombstone has version 0.
 pub(crate) struct Retained<'a> {
     pub(crate) kv: &'a KeyValue,
-    /// Whether it replaces no retained value of its key.
-    is_first: bool,
+    /// The retained value of its key that it replaces.
+    replaced: Option<&'a KeyValue>,
 }
 
 impl Retained<'_> {
@@ -42,7 +42,7 @@ pub(crate) fn retained(model: &Model) -> impl Iterator<Item = Retained<'_>> {
         .values()
         .filter(move |kv| kv.mod_revision < compacted);
     let changes = (compacted..=model.revision()).flat_map(|it| model.changes(it));
-    let older = older.map(|kv| Retained { kv, is_first: true });
+    let older = older.map(|kv| Retained { kv, replaced: None });
     older.chain(changes.map(move |it| of_change(it, compacted)))
 }
 
@@ -52,7 +52,7 @@ fn of_change(change: &Event, compacted: i64) -> Retained<'_> {
         |before: &KeyValue| kv.mod_revision > compacted || before.mod_revision == compacted;
     Retained {
         kv,
-        is_first: !change.prev_kv.as_ref().is_some_and(is_kept),
+        replaced: change.prev_kv.as_ref().filter(|it| is_kept(it)),
     }
 }
 
@@ -63,6 +63,9 @@ pub(super) struct Sizes {
     pub(super) indexes: u64,
     /// What values of more than 256 bytes take beyond 32 bytes each.
     pub(super) evictable: u64,
+    /// The memory of the puts and their keys from cluster version 10 on, and that of a tombstone for each key.
+    pub(super) taken: u64,
+    pub(super) tombstones: u64,
     /// The records under each prefix that has a quota.
     pub(super) prefixes: BTreeMap<Vec<u8>, u64>,
 }
@@ -74,23 +77,59 @@ impl Sizes {
             prefixes,
             ..Self::default()
         };
-        retained(model).for_each(|it| sizes.add(&it));
+        retained(model).for_each(|it| sizes.add(model, &it));
         sizes
     }
 
     /// Adds the newest revision.
     pub(super) fn add_revision(&mut self, model: &Model) {
         for change in model.changes(model.revision()) {
-            self.add(&of_change(change, model.compact_revision()));
+            self.add(model, &of_change(change, model.compact_revision()));
         }
     }
 
-    fn add(&mut self, record: &Retained<'_>) {
+    fn add_memory(&mut self, model: &Model, &Retained { kv, replaced }: &Retained<'_>) {
+        let (key, value) = (kv.key.len() as u64, kv.value.len() as u64);
+        let header = |version| {
+            if key > 255 {
+                54
+            } else if version > 1 {
+                38
+            } else {
+                30
+            }
+        };
+        let attached = |it: &KeyValue| u64::from(it.lease != 0) * (size_class(16 + key) + 32);
+        if kv.version > 0 {
+            let second = model
+                .changes(kv.mod_revision)
+                .get(1)
+                .and_then(|it| it.kv.as_ref());
+            let (value, location) = if value > 256 { (8, 24) } else { (value, 0) };
+            self.taken +=
+                size_class(header(kv.version) + 8 * u64::from(kv.lease != 0) + key + value)
+                    + location
+                    + 10
+                    + 72 * u64::from(second == Some(kv))
+                    + 68 * u64::from(replaced.is_some())
+                    + attached(kv);
+        }
+        match replaced {
+            Some(replaced) => self.taken -= attached(replaced),
+            None => {
+                self.taken += 34 + key / 12;
+                self.tombstones += size_class(header(0) + key) + 38;
+            }
+        }
+    }
+
+    fn add(&mut self, model: &Model, record: &Retained<'_>) {
+        self.add_memory(model, record);
         self.records += record.bytes();
         self.evictable += Some(record.kv.value.len() as u64)
             .filter(|it| *it > 256)
             .map_or(0, |it| it - 32);
-        self.indexes += 48 + if record.is_first { 144 } else { 0 };
+        self.indexes += 48 + if record.replaced.is_none() { 144 } else { 0 };
         for (_, bytes) in self
             .prefixes
             .iter_mut()
@@ -99,6 +138,14 @@ impl Sizes {
             *bytes += record.bytes();
         }
     }
+}
+
+/// The smallest multiple of 16 from `bytes` on that has at most three significant bits.
+fn size_class(bytes: u64) -> u64 {
+    let mut sizes = (bytes.next_multiple_of(16)..).step_by(16);
+    sizes
+        .find(|it| it >> it.trailing_zeros() < 8)
+        .expect("there is a power of two")
 }
 
 /// etcd's HashKV: the CRC-32C of the bucket's name and of every record up to a revision, in order. At or below the

@@ -63,6 +63,24 @@ impl Model {
     }
 
     pub(crate) fn usage(&self) -> Usage {
+        let (old, new) = self.memory_charges();
+        Usage {
+            bytes: self.sizes.records + 64 * self.leases.len() as u64,
+            memory_bytes: match self.cluster.version {
+                10.. => new.saturating_sub(self.cluster.memory_credit_bytes),
+                _ => old,
+            },
+        }
+    }
+
+    /// What keeps the charge for memory within five thirds of that below cluster version 10.
+    pub(super) fn needed_credit(&self) -> u64 {
+        let (old, new) = self.memory_charges();
+        new.saturating_sub(old * 5 / 3)
+    }
+
+    /// The charges below cluster version 10, and from it on.
+    fn memory_charges(&self) -> (u64, u64) {
         let revisions = (self.kv.revision() - self.kv.compact_revision().max(1)).unsigned_abs();
         let (sizes, leases) = (&self.sizes, self.leases.len() as u64);
         let (overhead, evicts) = (sizes.indexes + 64 * revisions, self.cluster.version > 0);
@@ -71,10 +89,11 @@ impl Model {
         } else {
             sizes.records + overhead
         };
-        Usage {
-            bytes: sizes.records + 64 * leases,
-            memory_bytes: keys + 256 * leases,
-        }
+        let taken = sizes.taken + 424 * leases;
+        (
+            keys + 256 * leases,
+            taken.max((taken + sizes.tombstones) * 5 / 7),
+        )
     }
 
     pub(super) fn space(&self, limits: Limits) -> Space<'_> {
@@ -310,7 +329,12 @@ impl Space<'_> {
             .count() as u64;
         let fits =
             |limit: Option<Limit>, bytes| limit.is_none_or(|it| leases * bytes <= it.bytes / 8);
-        match owner.is_none() || fits(self.limits.backend, 64) && fits(self.limits.memory, 256) {
+        let memory = if self.model.cluster.version >= 10 {
+            424
+        } else {
+            256
+        };
+        match owner.is_none() || fits(self.limits.backend, 64) && fits(self.limits.memory, memory) {
             true => Ok(()),
             false => Err(SpaceError::Leases),
         }

@@ -205,6 +205,7 @@ impl Reference {
             members: _,
             trouble: _,
             has_dropped_out: _,
+            released_bytes_min: _,
         } = published;
         let Some(super::Step { state, model, .. }) = self.step(*applied).filter(|_| *applied > 0)
         else {

@@ -11,7 +11,7 @@ use crate::runner::sometimes::{Situation, Sometimes};
 #[rustfmt::skip]
 const ALL: [(Size, [usize; 3], Situation); SIZES] = [
     (Size::LeafKeys, [2, 4, 5], Situation::LeafSplit),
-    (Size::ChunkRecords, [2, 3, 5], Situation::HistoryChunkClosed),
+    (Size::ChunkRecords, [3, 3, 5], Situation::HistoryChunkClosed),
     (Size::BlockRevisions, [1, 2, 7], Situation::EventBlockClosed),
     (Size::RangePieceBytes, [1, 8, 100], Situation::RangeInPieces),
     (Size::WatchRevisions, [1, 2, 5], Situation::WatchBatchFull),
@@ -25,6 +25,8 @@ const ALL: [(Size, [usize; 3], Situation); SIZES] = [
     (Size::PageLocations, [1, 2, 8], Situation::LocationPageSplit),
     (Size::SortWindowsBytes, [1, 4, 16], Situation::SortedInWindows),
     (Size::LedTerms, [1, 2, 3], Situation::LedTermDropped),
+    (Size::TwoStatesBytes, [5000, 1 << 30, 1 << 30], Situation::SnapshotSpooled),
+    (Size::PinnedBytes, [1, 300, 3000], Situation::Repacked),
 ];
 
 /// The sizes that limit a collection. The others say when a piece of work ends.

@@ -13,9 +13,9 @@
 
 use crate::member::Stop;
 use crate::member::context::Context;
-use crate::mvcc::View;
 use crate::raft::metrics;
-use crate::raft::types::{Append, LogId, Snapshot, Vote, log_ids};
+use crate::raft::snapshot_receive::Received;
+use crate::raft::types::{Append, LogId, Vote, log_ids};
 
 /// The sender of an append or a snapshot.
 #[derive(Clone, Copy)]
@@ -94,16 +94,11 @@ pub(crate) fn check_snapshot(
     cx: &Context,
     leader: Leader,
     vote: Vote,
-    snapshot: &Snapshot,
+    snapshot: &Received,
 ) -> Result<(), Stop> {
     leader.diverged(conflict_with_snapshot(cx, vote, snapshot))?;
     // A snapshot does not show whether it includes the entries that are not applied here.
-    let is_in_log = || {
-        snapshot
-            .meta
-            .last_log_id
-            .is_some_and(|id| cx.log.contains(id))
-    };
+    let is_in_log = || snapshot.position.is_some_and(|id| cx.log.contains(id));
     let is_applied = |last| cx.state_machine.borrow().last_applied >= Some(last);
     leader.check_dispute(cx, vote, |last| {
         (!is_applied(last) && !is_in_log()).then_some(last.index())
@@ -128,13 +123,12 @@ fn conflict_with_append(cx: &Context, committed: LogId, append: &Append) -> Opti
 }
 
 /// The history of a snapshot has to continue the one here.
-fn conflict_with_snapshot(cx: &Context, vote: Vote, snapshot: &Snapshot) -> Option<u64> {
+fn conflict_with_snapshot(cx: &Context, vote: Vote, snapshot: &Received) -> Option<u64> {
     let committed = committed_before(cx, vote)?;
-    let last = snapshot.meta.last_log_id?;
+    let last = snapshot.position?;
     let state_machine = cx.state_machine.borrow();
     let applied = state_machine.last_applied.map_or(0, |id| id.index());
-    let (own, theirs) = (state_machine.state.kv(), &snapshot.snapshot.view.kv);
-    let continues = last.index() < applied || continues(&own.view(), theirs);
+    let continues = last.index() < applied || snapshot.continues;
     conflict(cx, committed, last).or((!continues).then_some(applied))
 }
 
@@ -161,14 +155,4 @@ fn conflict(cx: &Context, committed: LogId, id: LogId) -> Option<u64> {
         None => term(id) <= term(committed),
     };
     (!agrees).then_some(id.index().min(committed.index()))
-}
-
-/// Whether a later state has the newest revision of this one unchanged, as far as compaction lets it tell.
-fn continues(own: &View, theirs: &View) -> bool {
-    let newest = own.revision();
-    if theirs.revision() < newest || theirs.compact_revision() < own.compact_revision() {
-        return false;
-    }
-    // A compaction keeps only what is still valid of a revision.
-    newest <= theirs.compact_revision() || own.log.records(newest) == theirs.log.records(newest)
 }

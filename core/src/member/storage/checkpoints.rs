@@ -55,6 +55,7 @@ pub(crate) struct Checkpoints {
 /// What a checkpoint achieves if it succeeds.
 struct Running {
     index: u64,
+    released_bytes: u64,
     value_bytes: u64,
     repaired: Vec<Record>,
     collected_bytes: u64,
@@ -187,6 +188,7 @@ impl Checkpoints {
         let plan = &checkpoint.plan;
         self.running = Some(Running {
             index: checkpoint.index,
+            released_bytes: kv.view.released_bytes,
             value_bytes: kv.residency.unwritten_bytes,
             repaired: plan.repaired.clone(),
             collected_bytes: if plan.finds_garbage {
@@ -204,6 +206,13 @@ impl Checkpoints {
     /// Whether a checkpoint of this member's own state is being written.
     pub(crate) fn is_running(&self) -> bool {
         self.running.is_some()
+    }
+
+    /// Whether that checkpoint has a view from before so many [bytes were released](crate::mvcc::View::released_bytes).
+    pub(crate) fn is_older_than(&self, released_bytes: u64) -> bool {
+        self.running
+            .as_ref()
+            .is_some_and(|it| it.released_bytes < released_bytes)
     }
 
     /// Whether the last checkpoint of this member's own state has failed.

@@ -1,10 +1,11 @@
 //! Receives the chunks of the leader's snapshot, and installs the snapshot once it is complete.
 
+use std::cell::Cell;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::config::ValueConfig;
+use crate::config::{MemoryPressure, ValueConfig};
 use crate::member::Stop;
 use crate::member::cluster::divergence::{Leader, check_snapshot};
 use crate::member::context::Context;
@@ -14,17 +15,19 @@ use crate::raft::metrics;
 use crate::raft::network::Reply;
 use crate::raft::snapshot_install::Installer;
 use crate::raft::snapshot_receive::{
-    ChunkResult, IncomingSnapshot, SharedInstallation, snapshot_reply,
+    ChunkResult, IncomingSnapshot, Received, Receiver, SharedInstallation, snapshot_reply,
 };
 use crate::raft::snapshot_send::Chunk;
 use crate::raft::transfers::Transfer;
-use crate::raft::types::{Snapshot, Vote};
+use crate::raft::types::Vote;
 
 /// Tracks the incoming snapshot and its installation.
 pub(crate) struct SnapshotInstall {
     incoming: IncomingSnapshot,
     installer: Installer,
     report: Option<Transfer>,
+    /// Whether a snapshot that is not in memory has become the newest checkpoint.
+    must_restart: Rc<Cell<bool>>,
 }
 
 impl SnapshotInstall {
@@ -32,6 +35,7 @@ impl SnapshotInstall {
         Self {
             incoming: IncomingSnapshot::new(cx.config.election_timeout, cx.config.values),
             report: None,
+            must_restart: Rc::default(),
             installer: Installer::new(
                 &cx.raft,
                 &cx.outbox,
@@ -52,6 +56,7 @@ impl SnapshotInstall {
         leader: Leader,
         call: u64,
         chunk: Chunk,
+        pressure: MemoryPressure,
     ) -> Result<(), Stop> {
         let (from, own) = (leader.id, metrics::vote(&cx.raft));
         if own > chunk.vote() {
@@ -59,7 +64,15 @@ impl SnapshotInstall {
             outbox.reply(from, call, snapshot_reply(own));
             return Ok(());
         }
-        let result = self.incoming.handle_chunk(call, chunk, cx.now);
+        let result = {
+            let data = cx.state_machine.borrow();
+            let receiver = Receiver {
+                store: data.state.kv(),
+                quota: data.memory_bytes_max(),
+                pressure,
+            };
+            self.incoming.handle_chunk(call, chunk, cx.now, receiver)
+        };
         if self.incoming.is_receiving() {
             self.report
                 .get_or_insert_with(|| cx.outbox.borrow().transfers.begin(from, false));
@@ -87,7 +100,7 @@ impl SnapshotInstall {
                 installation,
             } => {
                 check_snapshot(cx, leader, vote, &snapshot)?;
-                self.install(cx, from, vote, *snapshot, overflow, installation);
+                self.install(cx, from, vote, snapshot, overflow, installation);
                 Reply::Acknowledged
             }
         };
@@ -100,10 +113,11 @@ impl SnapshotInstall {
         self.incoming.values = values;
     }
 
-    /// Drops an incomplete snapshot whose chunks have stopped arriving.
-    pub(crate) fn poll(&mut self, cx: &Context) {
+    /// Drops an incomplete snapshot whose chunks have stopped arriving. Returns whether [`Stop::LoadsSnapshot`] is due.
+    pub(crate) fn poll(&mut self, cx: &Context) -> bool {
         self.incoming.drop_expired(cx.now);
         self.report.take_if(|_| !self.incoming.is_receiving());
+        self.must_restart.get()
     }
 
     /// When the incomplete snapshot is dropped unless another chunk arrives.
@@ -123,7 +137,7 @@ impl SnapshotInstall {
         cx: &Context,
         from: u64,
         vote: Vote,
-        mut snapshot: Snapshot,
+        snapshot: Received,
         overflow: Option<Stage>,
         installation: SharedInstallation,
     ) {
@@ -132,14 +146,28 @@ impl SnapshotInstall {
             .report
             .take()
             .unwrap_or_else(|| outbox.borrow().transfers.begin(from, false));
+        let is_needed = snapshot.in_memory.is_some()
+            || snapshot.position.map(|it| it.index()) > cx.state_machine.borrow().applied();
+        let (overflow, must_restart) = (
+            overflow.filter(|_| is_needed),
+            Rc::clone(&self.must_restart),
+        );
         let (staged, installer) = (stage(cx, overflow), self.installer.clone());
         cx.spawn(async move {
-            let reply = match staged.await {
-                Ok(files) => {
+            let reply = match (staged.await, snapshot.in_memory) {
+                (Ok(files), Some(mut snapshot)) => {
                     snapshot.snapshot.view.kv.files = files.unwrap_or_default();
-                    installer.install(vote, snapshot).await
+                    installer.install(vote, *snapshot).await
                 }
-                Err(error) => Reply::Failed(error),
+                // The leader gets no reply until the next process has loaded the snapshot.
+                (Ok(_), None) if is_needed => {
+                    report.end(true);
+                    return must_restart.set(true);
+                }
+                (Ok(_), None) => {
+                    Reply::Failed("this member has caught up without the snapshot".into())
+                }
+                (Err(error), _) => Reply::Failed(error),
             };
             report.end(matches!(reply, Reply::Snapshot(_)));
             if let Some(call) = installation.borrow_mut().finish(reply.clone()) {

@@ -158,11 +158,7 @@ impl Store {
         self.residency.remove(old);
         self.residency.resident_bytes += self.residency.bytes_of(&record);
         self.view.has_evicted |= record.is_evicted();
-        self.view.moves += 1;
-        self.view
-            .keyspace
-            .edit(record.key(), |it| (true, it.replace(record.clone())));
-        self.view.log.replace(record);
+        self.view.replace(record);
     }
 
     /// Takes an intact copy of a damaged value, which the next checkpoint writes. Returns whether it was needed.

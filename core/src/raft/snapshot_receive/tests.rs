@@ -4,6 +4,7 @@ use metastore_proto::etcdserverpb::PutRequest;
 
 use super::*;
 use crate::api::command::{Command, Request};
+use crate::mvcc::Store;
 use crate::raft::state_machine::describe;
 use crate::raft::types::SnapshotMeta;
 use crate::state::State;
@@ -11,13 +12,25 @@ use crate::storage::checkpoint::Encoder;
 
 const NOW: Duration = Duration::from_secs(1);
 
+fn roomy(store: &Store) -> Receiver<'_> {
+    Receiver {
+        store,
+        quota: u64::MAX,
+        pressure: Default::default(),
+    }
+}
+
 /// A state of a few megabytes.
 fn state() -> State {
+    state_of(4_000, 1)
+}
+
+fn state_of(keys: u64, byte: u8) -> State {
     let mut state = State::new();
-    for number in 0..4_000_u64 {
+    for number in 0..keys {
         let put = Request::Put(PutRequest {
             key: number.to_be_bytes().to_vec(),
-            value: vec![1; 1_000],
+            value: vec![byte; 1_000],
             ..PutRequest::default()
         });
         let applied = state.apply(number, &Command::from(put));
@@ -28,8 +41,17 @@ fn state() -> State {
 
 /// The chunks of this state as the leader of this term sends them.
 fn chunks(state: &State, term: u64, transfer: u64) -> Vec<Chunk> {
-    let (view, description) = describe(&SnapshotMeta::default(), state.view());
-    let about = description.encode();
+    let last_log_id = state
+        .applied()
+        .map(|it| openraft::testing::log_id::<crate::raft::types::TypeConfig>(term, 1, it));
+    let (view, description) = describe(
+        &SnapshotMeta {
+            last_log_id,
+            ..SnapshotMeta::default()
+        },
+        state.view(),
+    );
+    let about = description.encode_for_peer(state.kv().peak_bytes());
     let frames: Vec<Vec<u8>> = Encoder::new(view, &about).collect();
     let count = frames.len();
     let vote = Vote::new_committed(term, 1);
@@ -50,7 +72,7 @@ fn handle_all(
 ) -> ChunkResult {
     let mut result = ChunkResult::Acknowledged;
     for chunk in chunks {
-        result = incoming.handle_chunk(chunk.number, chunk, NOW);
+        result = incoming.handle_chunk(chunk.number, chunk, NOW, roomy(&Store::new()));
     }
     result
 }
@@ -64,7 +86,7 @@ fn assert_complete(result: ChunkResult, state: &State) -> SharedInstallation {
     else {
         panic!("the snapshot is incomplete");
     };
-    let copy = State::from_view(&snapshot.snapshot.view, 0);
+    let copy = State::from_view(&snapshot.in_memory.unwrap().snapshot.view, 0);
     copy.validate();
     assert_eq!(copy.hash(), state.hash());
     installation
@@ -110,17 +132,22 @@ fn the_newest_request_gets_the_result_and_later_ones_get_the_same() {
         IncomingSnapshot::new(Duration::from_secs(1), ValueConfig::with_budget(1 << 30));
     let installation = assert_complete(handle_all(&mut incoming, chunks.clone()), &state);
     for call in [100, 102, 101] {
-        let result = incoming.handle_chunk(call, last.clone(), NOW);
+        let result = incoming.handle_chunk(call, last.clone(), NOW, roomy(&Store::new()));
         assert!(matches!(result, ChunkResult::Installing));
     }
-    let early = incoming.handle_chunk(103, chunks[0].clone(), NOW);
+    let early = incoming.handle_chunk(103, chunks[0].clone(), NOW, roomy(&Store::new()));
     assert!(
         matches!(early, ChunkResult::Acknowledged),
         "a repeated chunk"
     );
     assert_eq!(installation.borrow_mut().finish(installed()), Some(102));
     for call in [102, 104] {
-        let result = incoming.handle_chunk(call, last.clone(), NOW + TIMEOUT_MIN * 2);
+        let result = incoming.handle_chunk(
+            call,
+            last.clone(),
+            NOW + TIMEOUT_MIN * 2,
+            roomy(&Store::new()),
+        );
         assert!(matches!(result, ChunkResult::Installed(Reply::Snapshot(_))));
     }
     assert_eq!(incoming.deadline(), None);
@@ -135,7 +162,7 @@ fn the_last_chunk_alone_does_not_ask_for_the_result() {
     let mut incoming =
         IncomingSnapshot::new(Duration::from_secs(1), ValueConfig::with_budget(1 << 30));
     for call in 0..3 {
-        let result = incoming.handle_chunk(call, few[1].clone(), NOW);
+        let result = incoming.handle_chunk(call, few[1].clone(), NOW, roomy(&Store::new()));
         assert!(matches!(result, ChunkResult::Acknowledged));
     }
 }
@@ -202,4 +229,81 @@ fn a_transfer_without_chunks_is_dropped_at_its_deadline() {
     incoming.drop_expired(deadline);
     assert!(!incoming.is_receiving());
     assert_eq!(incoming.deadline(), None);
+}
+
+/// Hands chunks to a member with this state and quota, up to the first one that it does more than acknowledge.
+fn receive(own: &State, quota: u64, chunks: Vec<Chunk>) -> (ChunkResult, Vec<StagedValues>) {
+    let (mut incoming, mut staged) = (
+        IncomingSnapshot::new(NOW, ValueConfig::with_budget(1 << 30)),
+        Vec::new(),
+    );
+    let result = chunks
+        .into_iter()
+        .map(|chunk| {
+            let result = incoming.handle_chunk(
+                0,
+                chunk,
+                NOW,
+                Receiver {
+                    quota,
+                    ..roomy(own.kv())
+                },
+            );
+            staged.extend(incoming.take_overflow());
+            result
+        })
+        .find(|it| !matches!(it, ChunkResult::Acknowledged));
+    (result.unwrap(), staged)
+}
+
+#[test]
+fn a_snapshot_without_room_beside_the_state_is_checked_and_becomes_an_index_file() {
+    let theirs = state();
+    for byte in [1, 2] {
+        let (result, staged) = receive(
+            &state_of(3_000, byte),
+            theirs.kv().peak_bytes(),
+            chunks(&theirs, 1, 1),
+        );
+        let ChunkResult::Complete { snapshot, .. } = result else {
+            panic!("it is incomplete")
+        };
+        assert!(snapshot.in_memory.is_none());
+        assert_eq!(snapshot.continues, byte == 1);
+        let mut decoder = Decoder::index(None);
+        for stage in &staged {
+            decoder.push(&stage.index).unwrap();
+            assert_eq!(stage.checkpoint.is_some(), stage.is_last);
+        }
+        assert_eq!(
+            decoder.finish().unwrap().0.state_hash(),
+            theirs.kv().state_hash()
+        );
+        assert!(
+            staged
+                .iter()
+                .flat_map(|it| &it.records)
+                .eq(theirs.kv().view().retained())
+        );
+    }
+}
+
+#[test]
+fn a_snapshot_that_is_damaged_cut_short_or_too_large_is_rejected() {
+    let (own, theirs) = (state_of(3_000, 1), state_of(8_000, 1));
+    let [whole, mut damaged, mut short] = [(); 3].map(|()| chunks(&theirs, 1, 1));
+    damaged[4].frame = damaged[4].frame.iter().map(|it| it | 2).collect();
+    short.pop();
+    short.last_mut().unwrap().last = true;
+    let quota = theirs.kv().peak_bytes();
+    for (own, quota, chunks) in [
+        (&own, quota, damaged),
+        (&own, quota, short),
+        (&State::new(), 1000, whole),
+    ] {
+        assert!(matches!(
+            receive(own, quota, chunks).0,
+            ChunkResult::Rejected(_)
+        ));
+    }
 }

@@ -18,6 +18,7 @@ use crate::mvcc::values::missing_values::{MissingValues, Purpose};
 use crate::mvcc::values::take_batch;
 use crate::raft::types::{Entry, Snapshot, TypeConfig};
 use crate::raft::values;
+use crate::state::quota::with_tombstone_reserve;
 
 /// The records that a response may have under any memory limit, in bytes.
 const RESPONSE_BYTES_MIN: u64 = 8 << 20;
@@ -30,6 +31,8 @@ const RESPONSE_REPAIR_WAITS: u32 = 10;
 pub(crate) struct ApplyWaits {
     /// Lets the entry that waits for memory proceed.
     memory: Option<OneshotSenderOf<TypeConfig, ()>>,
+    /// Whether the process is about to run out of memory, and some is being freed.
+    pub(crate) holds_puts: bool,
     /// Counts the starts and the ends of loads, so it is odd during one.
     loads: u64,
     /// The record whose damaged value the next entry needs.
@@ -53,16 +56,18 @@ impl ApplyWaits {
 
 impl StateMachineData {
     /// The memory that this member has for the state, in bytes.
-    pub(super) fn memory_bytes_max(&self) -> u64 {
+    pub(crate) fn memory_bytes_max(&self) -> u64 {
         match self.memory.quota_bytes {
             0 => u64::MAX,
             bytes => bytes,
         }
     }
 
-    /// A response is copied twice on its way.
+    /// A response is copied twice on its way, and short records double in size when they are decoded.
     fn response_bytes_max(&self) -> u64 {
-        (self.memory_bytes_max() / 3).max(RESPONSE_BYTES_MIN)
+        let quota = self.memory_bytes_max();
+        let free = with_tombstone_reserve(quota).saturating_sub(self.state.kv().peak_bytes());
+        (quota / 5).min(free / 4).max(RESPONSE_BYTES_MIN)
     }
 
     /// Identifies the wait of apply for a checkpoint or for values, if there is one.
@@ -99,6 +104,7 @@ impl StateMachine {
         let data = self.data.borrow();
         let kv = data.state.kv();
         kv.view.has_evicted
+            || data.waits.holds_puts
             || kv.bytes_in_use() > data.response_bytes_max()
             || data.memory.is_exceeded_by(kv)
     }
@@ -106,7 +112,9 @@ impl StateMachine {
     /// Holds back an entry that may add values while there are too many in memory. The member decides when it goes on.
     pub(super) async fn await_memory(&self, entry: &Entry) {
         let adds = matches!(&entry.payload, EntryPayload::Normal(it) if matches!(it.request(), Request::Put(_) | Request::Txn(_)));
-        let is_full = |data: &StateMachineData| data.memory.is_exceeded_by(data.state.kv());
+        let is_full = |data: &StateMachineData| {
+            data.waits.holds_puts || data.memory.is_exceeded_by(data.state.kv())
+        };
         if adds && is_full(&self.data.borrow()) {
             let (sender, resumed) = TypeConfig::oneshot();
             self.data.borrow_mut().waits.memory = Some(sender);

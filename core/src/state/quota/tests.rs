@@ -282,3 +282,74 @@ fn callers_without_a_permission_share_an_eighth_of_the_quota_for_their_leases() 
     state.run(by(ROOT, revoke)).unwrap();
     assert_eq!(state.space_error(grant("visitor", 1)), None);
 }
+
+/// Adds keys until one is refused, and calls `visit` after each.
+fn fill_memory(state: &mut State, like: &PutRequest, mut visit: impl FnMut(&State)) {
+    let next = |state: &State| PutRequest {
+        key: [&like.key[..], &state.kv().revision().to_be_bytes()].concat(),
+        ..like.clone()
+    };
+    while state.space_error(Request::Put(next(state))).is_none() {
+        visit(state);
+    }
+}
+
+#[test]
+fn the_capacity_is_right_within_a_fifth_once_a_tenth_is_used() {
+    for value_bytes in [0, 100, 256, 1000, 30_000] {
+        let (mut state, mut estimates) = (State::new(), Vec::new());
+        state.publish_limits(1, VERSION, 0, QUOTA / 2);
+        fill_memory(&mut state, &put("k", value_bytes), |it| {
+            estimates.extend(it.usage().bytes_max(it.limits()))
+        });
+        for estimate in &estimates[estimates.len() / 10..] {
+            assert!(
+                estimate.abs_diff(state.used()) < state.used() / 5,
+                "{estimate} for {}",
+                state.used()
+            );
+        }
+    }
+}
+
+#[test]
+fn the_tombstones_of_a_full_store_fit_into_their_reserve() {
+    for like in [put("", 0), put("k", 256), put(&"k".repeat(2000), 0)] {
+        let mut state = State::new();
+        state.publish_limits(1, VERSION, 0, QUOTA);
+        fill_memory(&mut state, &like, |_| ());
+        let full = state.usage().memory_bytes;
+        state.run(delete_all()).unwrap();
+        assert_eq!(state.usage().memory_bytes, full);
+        let stored: usize = state.kv().view().retained().map(Record::stored_len).sum();
+        assert!((stored as u64) < with_tombstone_reserve(QUOTA));
+    }
+}
+
+#[test]
+fn a_store_of_release_0_2_still_fits_when_the_charge_changes() {
+    let long = PutRequest {
+        lease: 7,
+        ..put(&"k".repeat(2050), 0)
+    };
+    for like in [put("", 0), put("k", 256), put("k", 8000), long] {
+        let mut state = State::new();
+        state.publish_limits(1, 6, 0, QUOTA);
+        state.publish_limits(2, 6, 0, QUOTA);
+        state
+            .run(Request::LeaseGrant(LeaseGrantRequest { id: 7, ttl: 60 }))
+            .unwrap();
+        fill_memory(&mut state, &like, |_| ());
+        let (old, quota) = (state.usage(), QUOTA * 5 / 3);
+        state.publish_limits(1, VERSION, 0, quota);
+        assert_eq!(state.usage(), old, "the other member has the old release");
+        state.publish_limits(2, VERSION, 0, quota);
+        assert!(state.usage() != old && state.usage().memory_bytes < quota);
+        assert_eq!(state.cluster().memory_credit_bytes > 0, like.lease != 0);
+        state.run(delete_all()).unwrap();
+        state.compact_all();
+        state.run(Request::Put(put("a", 0))).unwrap();
+        state.compact_all();
+        assert_eq!(state.cluster().memory_credit_bytes, 0);
+    }
+}

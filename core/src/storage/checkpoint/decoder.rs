@@ -9,8 +9,9 @@ use crate::mvcc::event_log::EventLog;
 use crate::mvcc::history::History;
 use crate::mvcc::keyspace::KeyspaceBuilder;
 use crate::mvcc::leases::Leases;
+use crate::mvcc::record::RecordPacker;
 use crate::mvcc::view::{FIRST_REVISION, NEVER_COMPACTED};
-use crate::mvcc::{Record, Store, View};
+use crate::mvcc::{Record, Store, View, footprint};
 
 /// Decodes pieces of any size. Memory grows only with the bytes received.
 ///
@@ -48,6 +49,7 @@ impl Header {
 struct Contents {
     /// The received part of an incomplete record.
     partial: Vec<u8>,
+    packer: RecordPacker,
     /// Gets each history at once, while its records are in the cache.
     keyspace: KeyspaceBuilder,
     /// The records of the current key.
@@ -60,6 +62,8 @@ struct Contents {
     bytes: u64,
     /// Takes the records instead, if the stream continues another.
     increment: Option<Box<Increment>>,
+    /// Takes them instead after [`Decoder::pass_records`].
+    passed: Option<Vec<Record>>,
     accepts_evicted: bool,
     has_evicted: bool,
     /// The length up to which a value stays inline, and the bytes of longer ones that may still be kept.
@@ -96,9 +100,28 @@ impl Decoder {
         std::mem::take(&mut self.contents.overflow)
     }
 
-    /// The sum of [`index_bytes`] over the records so far.
+    /// The revision, the compact revision and the extra data, if they have arrived and no record has.
+    pub(crate) fn preamble(&self) -> Option<(i64, i64, &[u8])> {
+        let header = self
+            .header
+            .filter(|it| it.extra_bytes == self.extra.len() as u64 && self.contents.records == 0)?;
+        Some((header.revision, header.compact_revision, &self.extra))
+    }
+
+    /// Returns the records since the last call. From the first call on, they are checked but form no store.
+    pub(crate) fn pass_records(&mut self) -> Vec<Record> {
+        self.contents.passed.replace(Vec::new()).unwrap_or_default()
+    }
+
+    /// Whether the stream is complete and has passed its checksums.
+    pub(crate) fn is_closed(&self) -> bool {
+        self.closed && self.failed.is_none()
+    }
+
+    /// The least memory that the store needs so far, in bytes.
     pub fn index_bytes(&self) -> u64 {
-        self.contents.index_bytes
+        let increment = self.contents.increment.as_ref();
+        increment.map_or(self.contents.index_bytes, |it| it.store.taken_bytes())
     }
 
     /// Decodes the next bytes of the stream.
@@ -259,8 +282,10 @@ impl Contents {
     }
 
     fn push_record(&mut self, bytes: &[u8], header: &Header) -> Result<(), Reason> {
-        let record =
-            Record::from_index_bytes(bytes).filter(|it| self.accepts_evicted || !it.is_evicted());
+        let record = self
+            .packer
+            .restore(bytes)
+            .filter(|it| self.accepts_evicted || !it.is_evicted());
         let record = self.within_budget(record.ok_or("an invalid record")?);
         if record.mod_revision() > header.revision {
             return Err("a record newer than the snapshot");
@@ -269,7 +294,7 @@ impl Contents {
         self.index_bytes += index_bytes(&record);
         self.has_evicted |= record.is_evicted();
         if let Some(increment) = &mut self.increment {
-            return increment.push(record);
+            return increment.push(record, header.compact_revision);
         }
         if let Some(previous) = self.current.last() {
             if previous.key() == record.key() {
@@ -281,6 +306,11 @@ impl Contents {
             }
         }
 
+        if let Some(passed) = &mut self.passed {
+            passed.push(record.clone());
+            self.current = vec![record];
+            return Ok(());
+        }
         self.bytes += record.size();
         if record.mod_revision() >= header.first_event() {
             self.events.push(record.clone());
@@ -307,12 +337,11 @@ impl Contents {
     }
 
     fn close_history(&mut self, header: &Header) -> Result<(), Reason> {
+        if self.passed.is_some() {
+            return Ok(());
+        }
         let records = self.current.len();
-        let history = match records {
-            1 => self.current.pop().map(History::One),
-            _ => History::from_records(std::mem::take(&mut self.current)),
-        };
-        let Some(history) = history else {
+        let Some(history) = History::from_records(&mut self.current) else {
             return Ok(());
         };
         if history.retained(header.compact_revision).count() != records {
@@ -347,7 +376,7 @@ impl Contents {
 /// The least memory that a record takes in a store, in bytes: without its value if that is large, and with its places in a
 /// history and in the event log.
 pub fn index_bytes(record: &Record) -> u64 {
-    record.size() - crate::mvcc::evictable_bytes(record) + 3 * size_of::<Record>() as u64
+    footprint::of_any(record) + size_of::<History>() as u64
 }
 
 /// Builds the event log. Every revision above the compact revision must have all its records.
@@ -365,57 +394,39 @@ fn place_events(events: Vec<Record>, header: &Header) -> Result<EventLog, Reason
     if revisions > events.len() {
         return Err("a revision without a record");
     }
-    let mut slots: Vec<Slot> = Vec::new();
-    slots.resize_with(revisions, || Slot::Empty);
-    for record in events {
-        let index = usize::try_from(record.mod_revision() - first)
-            .expect("events begin at the first revision");
-        slots[index].add(record);
+    // A counting sort, because a full store has little memory to spare.
+    let index_of = |record: &Record| {
+        usize::try_from(record.mod_revision() - first).expect("events begin at the first revision")
+    };
+    let total = u32::try_from(events.len()).map_err(|_| "too many records")?;
+    let mut starts = vec![0_u32; revisions];
+    events.iter().for_each(|it| starts[index_of(it)] += 1);
+    (1..revisions).for_each(|at| starts[at] += starts[at - 1]);
+    let mut sorted = vec![None; events.len()];
+    for record in events.into_iter().rev() {
+        let start = &mut starts[index_of(&record)];
+        *start -= 1;
+        sorted[*start as usize] = Some(record);
     }
-    let mut log = EventLog::starting_at(first);
-    for slot in slots {
-        match slot {
-            Slot::Empty => return Err("a revision without a record"),
-            Slot::One(record) if record.sub_revision() == 0 || is_compacted(&record) => {
-                log.push_one(record)
-            }
-            Slot::One(_) => return Err("a change missing from its revision"),
-            Slot::Many(mut records) => {
-                records.sort_unstable_by_key(Record::sub_revision);
-                let is_in_order =
-                    |(index, record): (usize, &Record)| record.sub_revision() as usize == index;
-                let is_valid = match is_compacted(&records[0]) {
-                    true => records.is_sorted_by(|a, b| a.position() < b.position()),
-                    false => records.iter().enumerate().all(is_in_order),
-                };
-                if !is_valid {
-                    return Err("a change missing from its revision");
-                }
-                log.push(records);
-            }
+    let (mut log, mut sorted) = (EventLog::starting_at(first), sorted.into_iter().flatten());
+    for (at, start) in starts.iter().enumerate() {
+        let count = (starts.get(at + 1).unwrap_or(&total) - start) as usize;
+        let mut records = Vec::with_capacity(count);
+        records.extend(sorted.by_ref().take(count));
+        records.sort_unstable_by_key(Record::sub_revision);
+        let is_valid = match is_compacted(records.first().ok_or("a revision without a record")?) {
+            true => records.is_sorted_by(|a, b| a.position() < b.position()),
+            false => records
+                .iter()
+                .zip(0..)
+                .all(|(it, sub)| it.sub_revision() == sub),
+        };
+        if !is_valid {
+            return Err("a change missing from its revision");
         }
+        log.push(records);
     }
     Ok(log)
-}
-
-/// The records of one revision.
-enum Slot {
-    Empty,
-    One(Record),
-    Many(Vec<Record>),
-}
-
-impl Slot {
-    fn add(&mut self, record: Record) {
-        *self = match std::mem::replace(self, Slot::Empty) {
-            Slot::Empty => Slot::One(record),
-            Slot::One(first) => Slot::Many(vec![first, record]),
-            Slot::Many(mut records) => {
-                records.push(record);
-                Slot::Many(records)
-            }
-        };
-    }
 }
 
 fn record_length(bytes: &[u8]) -> Option<usize> {

@@ -6,7 +6,7 @@ use crate::mvcc::{Record, Store};
 /// A store that is being extended. Its leases have keys but no terms yet.
 #[derive(Debug)]
 pub(super) struct Increment {
-    store: Store,
+    pub(super) store: Store,
     /// The records of the next revision so far.
     current: Vec<Record>,
 }
@@ -19,9 +19,19 @@ impl Increment {
         }
     }
 
-    pub(super) fn push(&mut self, record: Record) -> Result<(), &'static str> {
+    pub(super) fn push(
+        &mut self,
+        record: Record,
+        compact_revision: i64,
+    ) -> Result<(), &'static str> {
         if record.sub_revision() == 0 {
             self.end_revision();
+            // The later records may have taken the memory that the compaction has freed.
+            if self.store.compact_revision() < compact_revision
+                && compact_revision <= self.store.revision()
+            {
+                self.store.restore_compaction(compact_revision);
+            }
         }
         if (record.mod_revision() - 1, record.sub_revision() as usize)
             != (self.store.revision(), self.current.len())

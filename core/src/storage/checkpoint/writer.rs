@@ -11,7 +11,7 @@ use crate::mvcc::Record;
 /// A streaming writer. The extra data may depend on the records, so it is written after them, and the header is filled
 /// in last.
 pub(crate) struct Writer<W> {
-    output: W,
+    pub(crate) output: W,
     pending: Vec<u8>,
     /// The lengths and checksums of the frames after the header.
     heads: Vec<u8>,
@@ -20,9 +20,14 @@ pub(crate) struct Writer<W> {
     pub(crate) index_bytes: u64,
 }
 
-impl<W: Write + Seek> Writer<W> {
-    pub(crate) fn new(mut output: W) -> io::Result<Self> {
-        output.write_all(&header_frame(0, 0, &[]))?;
+impl<W: Write> Writer<W> {
+    pub(crate) fn new(output: W) -> io::Result<Self> {
+        Self::at(output, 0, 0)
+    }
+
+    /// A writer for a state whose revisions are known. Without extra data, [`Writer::close`] completes its output.
+    pub(crate) fn at(mut output: W, revision: i64, compact_revision: i64) -> io::Result<Self> {
+        output.write_all(&header_frame(revision, compact_revision, &[]))?;
         Ok(Self {
             output,
             pending: begin_frame(KIND_RECORDS, &[], 0),
@@ -58,6 +63,22 @@ impl<W: Write + Seek> Writer<W> {
         revision: i64,
         compact_revision: i64,
         extra: &[u8],
+    ) -> io::Result<()>
+    where
+        W: Seek,
+    {
+        self.close(revision, compact_revision, extra)?;
+        self.output.rewind()?;
+        self.output
+            .write_all(&header_frame(revision, compact_revision, extra))
+    }
+
+    /// Writes everything that follows the records.
+    pub(crate) fn close(
+        &mut self,
+        revision: i64,
+        compact_revision: i64,
+        extra: &[u8],
     ) -> io::Result<()> {
         let last = end_frame(std::mem::take(&mut self.pending));
         self.write(&last)?;
@@ -66,9 +87,7 @@ impl<W: Write + Seek> Writer<W> {
         }
         let header = header_frame(revision, compact_revision, extra);
         let hash = crc32c::crc32c_append(crc32c::crc32c(&header[..FRAME_HEAD_BYTES]), &self.heads);
-        self.output.write_all(&close_frame(self.records, hash))?;
-        self.output.rewind()?;
-        self.output.write_all(&header)
+        self.output.write_all(&close_frame(self.records, hash))
     }
 
     fn write(&mut self, frame: &[u8]) -> io::Result<()> {

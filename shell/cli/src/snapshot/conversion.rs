@@ -119,7 +119,7 @@ impl Conversion {
         let mut progress = Progress::new("reading", file.size());
         self.files.read(file, |record| {
             observe(&record);
-            progress.add(record.as_bytes().len())?;
+            progress.add(record.stored_len())?;
             self.sorter.push(record)
         })
     }

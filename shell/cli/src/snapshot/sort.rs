@@ -76,7 +76,7 @@ impl Sorter {
                 Some(next) => std::mem::replace(&mut head.record, next),
                 None => PeekMut::pop(head).record,
             };
-            progress.add(record.as_bytes().len())?;
+            progress.add(record.stored_len())?;
             visit(record)?;
         }
         Ok(())
@@ -86,12 +86,13 @@ impl Sorter {
         let mut sorted: Vec<_> = self
             .unsorted
             .iter()
-            .map(|it| (it.key(), it.position(), it.as_bytes()))
+            .map(|it| (it.key(), it.position(), it))
             .collect();
-        sorted.sort_unstable();
-        for (.., bytes) in sorted {
+        sorted.sort_unstable_by_key(|&(key, position, _)| (key, position));
+        for (.., record) in sorted {
+            let bytes = record.to_bytes();
             self.file.write_all(&bytes.len().to_le_bytes())?;
-            self.file.write_all(bytes)?;
+            self.file.write_all(&bytes)?;
         }
         self.unsorted.clear();
         self.unsorted_bytes = 0;

@@ -21,6 +21,9 @@ use crate::recovery::RecoveryError;
 /// The store of a checkpoint, and its encoded metadata.
 type Loaded = Result<(Store, Vec<u8>), RecoveryError>;
 
+/// A start has room for so many bytes of entries under any memory limit.
+const ENTRY_BYTES_MIN: u64 = 4 << 20;
+
 impl<F: Files> StoreFiles<F> {
     /// Whether the checkpoint is a single file that should be loaded with [`StoreFiles::convert`]. That is one from a restore
     /// that exceeds the budget for values, or any that might not fit into memory.
@@ -28,9 +31,24 @@ impl<F: Files> StoreFiles<F> {
         let is_restored =
             file.index == RESTORED_INDEX && file.bytes > self.options.values.budget_bytes;
         Ok(
-            (is_restored || file.bytes > self.options.index_bytes_max / 2)
+            (is_restored || file.bytes > self.options.index_bytes_max / 3)
                 && !self.is_manifest(file)?,
         )
+    }
+
+    /// The bytes of entries that a start can hold beside the index. With its tombstones, that takes about twice the size of its
+    /// files, and short entries take several times their size.
+    pub fn room_for_entries(&self) -> u64 {
+        let files = &self.dir.shared.files;
+        let paths = files.list(&self.dir.path).unwrap_or_default();
+        let indexes = paths
+            .iter()
+            .filter(|it| it.extension().is_some_and(|it| it == INDEX));
+        let bytes: u64 = indexes
+            .flat_map(|it| files.metadata(it))
+            .map(|it| it.bytes)
+            .sum();
+        (self.options.index_bytes_max.saturating_sub(2 * bytes) / 6).max(ENTRY_BYTES_MIN)
     }
 
     /// Loads a checkpoint without changing the directory. Values in value files are loaded if all of them fit the budget.
@@ -41,7 +59,7 @@ impl<F: Files> StoreFiles<F> {
                 &file.path,
                 file.bytes,
                 Decoder::new(),
-                (0, file.bytes),
+                file.bytes,
                 |_, _, _| Ok(()),
             ),
         }
@@ -58,7 +76,7 @@ impl<F: Files> StoreFiles<F> {
             &file.path,
             file.bytes,
             decoder,
-            (0, file.bytes),
+            file.bytes,
             |_, decoder, _| {
                 decoder.take_overflow();
                 Ok(())
@@ -76,7 +94,7 @@ impl<F: Files> StoreFiles<F> {
         let copy = |this: &mut Self, decoder: &mut Decoder, _: &[u8]| {
             Ok(writer.write(&mut this.dir, &decoder.take_overflow())?)
         };
-        let loaded = self.decode(&file.path, file.bytes, decoder, (0, file.bytes), copy);
+        let loaded = self.decode(&file.path, file.bytes, decoder, file.bytes, copy);
         let converted = loaded.and_then(|(mut store, metadata)| {
             let mut set = writer.finish()?;
             set.is_unfinished = true;
@@ -123,7 +141,9 @@ impl<F: Files> StoreFiles<F> {
             }));
         }
         drop(view);
-        set.is_unfinished = set.value_files.len() < named.value_files.len()
+        // The next checkpoint removes an older one that a snapshot has left.
+        set.is_unfinished = self.checkpoints.list()?.len() > 1
+            || set.value_files.len() < named.value_files.len()
             || !self.options.values.plan().victims(&set).is_empty();
         self.manifests.push((file.index, named));
         let value_bytes: u64 = set.value_files.iter().map(|(_, it)| it.live_bytes).sum();
@@ -142,12 +162,9 @@ impl<F: Files> StoreFiles<F> {
         let mut store: Option<Store> = None;
         for (at, &id) in ids.iter().enumerate() {
             let (file, mut checksum) = (self.existing(id, INDEX)?, 0);
-            let progress = (
-                store.as_ref().map_or(0, Store::index_record_bytes),
-                ids[at..]
-                    .iter()
-                    .fold(0, |sum, it| it.bytes.saturating_add(sum)),
-            );
+            let left = ids[at..]
+                .iter()
+                .fold(0, |sum, it| it.bytes.saturating_add(sum));
             let add = |_: &mut Self, _: &mut Decoder, chunk: &[u8]| {
                 checksum = crc32c::crc32c_append(checksum, chunk);
                 Ok(())
@@ -156,7 +173,7 @@ impl<F: Files> StoreFiles<F> {
                 &file.path,
                 id.bytes,
                 Decoder::index(store.take()),
-                progress,
+                left,
                 add,
             )?;
             if checksum != id.checksum {
@@ -196,25 +213,25 @@ impl<F: Files> StoreFiles<F> {
         }
     }
 
-    /// Feeds a file to a decoder, and calls `after_chunk` for each piece. `used` is the memory of the index so far, and
-    /// `left` the length of this file and the later ones.
+    /// Feeds a file to a decoder, and calls `after_chunk` for each piece. `left` is the length of this file and the later ones.
     fn decode(
         &mut self,
         path: &Path,
         bytes: u64,
         mut decoder: Decoder,
-        (used, left): (u64, u64),
+        left: u64,
         mut after_chunk: impl FnMut(&mut Self, &mut Decoder, &[u8]) -> Result<(), RecoveryError>,
     ) -> Loaded {
-        let (available, mut read) = (self.options.index_bytes_max, 0);
+        let (available, used, mut read) = (self.options.index_bytes_max, decoder.index_bytes(), 0);
         for chunk in CheckpointReader::open(&*self.dir.shared.files, path, bytes)? {
             let chunk = chunk.map_err(unreadable(path))?;
             decoder.push(&chunk).map_err(damaged(path))?;
             after_chunk(self, &mut decoder, &chunk)?;
             read += chunk.len() as u128;
-            if used + decoder.index_bytes() > available {
-                let needed =
-                    u128::from(used) + u128::from(decoder.index_bytes()) * u128::from(left) / read;
+            if decoder.index_bytes() > available {
+                let needed = u128::from(used)
+                    + u128::from(decoder.index_bytes().saturating_sub(used)) * u128::from(left)
+                        / read;
                 let needed = u64::try_from(needed).unwrap_or(u64::MAX);
                 return Err(RecoveryError::IndexTooLarge {
                     path: self.dir.path.clone(),

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use futures_util::future::select;
 use futures_util::{Stream, TryStreamExt, stream};
 use metastore_core::auth::Access;
 use metastore_core::etcd_snapshot::LeaseTime;
@@ -62,17 +63,23 @@ pub(super) async fn responses(
         unread >= READ_TIMEOUT
             || unread >= patience && context.published().view.compact_revision() > compact_revision
     };
+    let needed = request.context.member.needs_memory_of(&state.kv);
     let chunks = spawn(state, Selection::Snapshot(lease_time), repair)?;
-    Ok(until_stopped(&request.call, with_timeout(chunks, gives_up)))
+    Ok(until_stopped(
+        &request.call,
+        with_timeout(chunks, gives_up, needed),
+    ))
 }
 
 /// A stream is not polled while its client reads nothing. So a task asks `gives_up`, with the time for which that has lasted.
+/// The stream also ends when `needed` resolves.
 fn with_timeout(
     mut chunks: Chunks,
     gives_up: impl Fn(Duration) -> bool + Send + 'static,
+    needed: impl Future<Output = ()> + Send + 'static,
 ) -> impl Stream<Item = Result<SnapshotResponse, Status>> {
     let (sender, receiver) = mpsc::channel(1);
-    tokio::spawn(async move {
+    let forward = Box::pin(async move {
         while let Some(mut chunk) = chunks.recv().await {
             let since = Instant::now();
             loop {
@@ -84,12 +91,13 @@ fn with_timeout(
             }
         }
     });
+    tokio::spawn(async move { drop(select(forward, Box::pin(needed)).await) });
     let chunks = stream::unfold(Some(receiver), async |receiver| {
         let mut receiver = receiver?;
         let Some(chunk) = receiver.recv().await else {
             return Some((
                 Err(Status::deadline_exceeded(
-                    "the snapshot was not read for too long",
+                    "the snapshot was not read for too long, or the member needed its memory after a compaction",
                 )),
                 None,
             ));
@@ -129,7 +137,7 @@ mod tests {
     #[tokio::test]
     async fn an_unread_snapshot_frees_its_thread_and_ends_with_an_error() {
         let (sender, chunks) = mpsc::channel(1);
-        let responses = with_timeout(chunks, |_| true);
+        let responses = with_timeout(chunks, |_| true, std::future::pending());
         while sender
             .send(Ok(Chunk {
                 bytes: vec![0],

@@ -265,7 +265,7 @@ fn small_keys_that_fill_the_memory_can_be_deleted_at_once() {
 }
 
 /// The memory of a quorum sets the limit, also while a member is down. A member that has as much must be able to start with its
-/// data, and to receive a snapshot beside it.
+/// data, and to receive a snapshot that does not fit beside them.
 #[test]
 #[ignore = "takes over ten seconds of CPU time, so CI runs it"]
 fn a_cluster_stores_no_more_than_a_quorum_can_hold() {
@@ -305,6 +305,8 @@ fn a_cluster_stores_no_more_than_a_quorum_can_hold() {
         let mut back = cluster.members[1].connect().await;
         assert_eq!(read_all(&mut back, INLINE_BYTES).await, stored);
         assert!(cluster.members[1].is_running());
+        let log = cluster.members[1].stderr();
+        assert_eq!(log.matches("restarting to load").count(), 1, "{log}");
     });
 }
 

@@ -159,11 +159,10 @@ fn check_space(published: &Published, model: &Model) -> Result<(), String> {
     same("is_nearly_full", &usage.is_nearly_full(limits), &is_full)?;
     let by_memory = limits.memory.map(|it| {
         // The rest of the memory holds as many bytes for each of its own as the part in use, and at first 64.
-        let assumed = it.bytes;
-        let memory = (usage.memory_bytes + assumed / 64).max(1);
+        let assumed = (it.bytes / 16).saturating_sub(usage.memory_bytes) / 4;
         usage.bytes
-            + it.bytes.saturating_sub(usage.memory_bytes) * (usage.bytes + assumed).max(memory)
-                / memory
+            + it.bytes.saturating_sub(usage.memory_bytes) * (usage.bytes + 64 * assumed).max(1)
+                / (usage.memory_bytes + assumed).max(1)
     });
     let bytes_max = [by_memory, limits.backend.map(|it| it.bytes)]
         .into_iter()

@@ -77,7 +77,7 @@ pub(crate) const UNSAFE_CRATES: &[(&str, &str)] = &[
     ),
     (
         "shell/allocator/src/lib.rs",
-        "makes mimalloc return free memory, which has no safe binding",
+        "calls functions of mimalloc that have no safe binding",
     ),
     (
         "shell/x509/src/lib.rs",

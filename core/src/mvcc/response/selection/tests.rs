@@ -129,9 +129,9 @@ fn the_ranges_of_a_transaction_add_up_in_work_and_in_memory() {
         view.select_txn(&txn(all(), times), work, memory_max)
             .map(|it| it.is_some())
     };
-    assert_eq!(select(3, 300, 3200), Ok(true));
-    assert_eq!(select(3, 299, 3200), Err(KvError::TooManyOperations));
-    assert_eq!(select(3, 300, 3199), Ok(false));
+    assert_eq!(select(3, 300, 1600), Ok(true));
+    assert_eq!(select(3, 299, 1600), Err(KvError::TooManyOperations));
+    assert_eq!(select(3, 300, 1599), Ok(false));
     assert_eq!(select(1, 100, 0), Ok(true));
 }
 
