@@ -84,6 +84,7 @@ pub(crate) fn nightly(arguments: &[String]) -> Outcome {
             at_root("target/release/metastore").display().to_string(),
         )
         .run()?;
+    compare(&words("--suite memory --memory-limit 512 --only metastore"))?;
     Child::new("bash", "shell/tests/deployment/run control_plane").run()?;
     kubelet(&[])?;
     crate::fuzz::fuzz(&words("all 120"))
