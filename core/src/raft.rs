@@ -44,7 +44,7 @@ mod wire;
 pub use force_new_cluster::{Force, force_new_cluster};
 pub use lineage::{cluster_version_of, standing_of};
 pub use log_storage::RecoveredLog;
-pub use long_log::LongReplay;
+pub use long_log::{LongReplay, replay_bytes};
 pub use message::{MessageKind, PeerMessage};
 pub(crate) use offline::restored_metadata;
 pub use offline::{RESTORED_INDEX, ReplayError, replay, restored_members};

@@ -203,7 +203,7 @@ metrics! {
 
     // The values in files.
     MEMORY_PRESSURE: IntGauge = register_int_gauge!("metastore_memory_pressure",
-        "1 if the process uses 75% of its memory limit, 2 if it uses 85%, and otherwise 0.");
+        "1 if the process uses two thirds of its memory limit, 2 if it uses four fifths, and otherwise 0.");
     RESIDENT_VALUE_BYTES: IntGauge = register_int_gauge!("metastore_values_in_memory_bytes",
         "The size of the values that count against --value-memory-bytes.");
     STORE_FILE_BYTES: IntGauge = register_int_gauge!("metastore_store_files_bytes",

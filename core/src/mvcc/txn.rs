@@ -51,6 +51,15 @@ pub(crate) fn ranges(request: &TxnRequest) -> usize {
     in_compares + operations(request).map(in_operation).sum::<usize>()
 }
 
+/// Number of compares and operations in a transaction, at every depth.
+pub(crate) fn parts(request: &TxnRequest) -> usize {
+    let of_operation = |it: &RequestOp| match &it.request {
+        Some(Request::RequestTxn(nested)) => 1 + parts(nested),
+        _ => 1,
+    };
+    request.compare.len() + operations(request).map(of_operation).sum::<usize>()
+}
+
 fn operations(request: &TxnRequest) -> impl Iterator<Item = &RequestOp> {
     request.success.iter().chain(&request.failure)
 }

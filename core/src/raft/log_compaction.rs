@@ -48,6 +48,8 @@ pub(crate) struct CompactionStatus {
     pub(crate) state_memory_bytes: u64,
     /// Whether the cluster has other members.
     pub(crate) has_peers: bool,
+    /// Whether there is memory pressure, so that lagging followers get their entries from the WAL.
+    pub(crate) lacks_memory: bool,
 }
 
 impl LogCompaction {
@@ -94,6 +96,7 @@ impl LogCompaction {
         if status.applied > 0 && self.disk_bytes_max(status).is_some() {
             let replicated = status
                 .replicated
+                .filter(|_| !status.lacks_memory)
                 .map_or(status.applied, |it| it.min(status.applied));
             self.log.unload(replicated, self.limits.log_bytes_max);
             self.log

@@ -2,14 +2,33 @@
 
 use std::sync::Arc;
 
+use openraft::EntryPayload;
+
 use super::layout;
+use super::log_storage::entry_bytes;
 use super::offline::ReplayError;
 use super::state_machine::StateMachineData;
 use super::types::Entry;
+use crate::api::command::Request;
 use crate::config::ValueConfig;
-use crate::mvcc::{FileSet, Store};
+use crate::mvcc::{FileSet, Store, txn};
 use crate::state::checkpoint::{BadMetadata, Checkpoint};
 use crate::storage::plan::Plan;
+
+/// The memory of an entry or an operation beside its bytes: decoded, and as a key with its tombstone.
+const PART_BYTES: usize = 384;
+
+/// The memory that an ordinary start needs for an entry, in bytes. It holds all entries at once, beside the state that
+/// they build. A transaction of very short keys takes twenty times its size in the WAL.
+pub fn replay_bytes(entry: &Entry) -> u64 {
+    let parts = match &entry.payload {
+        EntryPayload::Normal(command) if let Request::Txn(it) = command.request() => {
+            1 + txn::parts(it)
+        }
+        _ => 1,
+    };
+    (3 * entry_bytes(entry) + PART_BYTES * parts) as u64
+}
 
 /// A state to which committed entries are applied. Whenever it [is full](LongReplay::is_full), write its
 /// [checkpoint](LongReplay::checkpoint) and [evict](LongReplay::evict) the values.

@@ -38,7 +38,7 @@ pub struct Published {
     /// Bytes that compactions have freed since this member started or installed a snapshot.
     pub removed_bytes: u64,
     /// A view whose [`View::released_bytes`] are below this keeps memory that the member needs, so its reader must be ended.
-    /// It rises only under [pressure](crate::config::MemoryPressure).
+    /// It rises only in a large store, or under [pressure](crate::config::MemoryPressure).
     pub released_bytes_min: u64,
     /// The total length of the large values that are in memory.
     pub resident_value_bytes: u64,

@@ -210,7 +210,7 @@ pub fn check_empty<F: Files>(data: &DataDir<F>) -> Result<(), RecoveryError> {
 pub fn open<F: Files>(
     data: &mut DataDir<F>,
     identity: &MemberIdentity,
-    (mut options, store_options): (WalOptions, StoreOptions),
+    (options, store_options): (WalOptions, StoreOptions),
     loading: Loading,
 ) -> Result<OpenedData<F>, RecoveryError> {
     let (files, wal_dir) = (data.files(), data.wal_dir());
@@ -231,15 +231,21 @@ pub fn open<F: Files>(
             closed_cleanly: false,
         });
     }
-    if options.replay_bytes_max < u64::MAX {
-        options.replay_bytes_max = options.replay_bytes_max.min(store.room_for_entries());
-    }
-    let ((mut wal, log, found), mut checkpoint) =
+    let ((mut wal, mut replayed, torn), mut checkpoint) =
         load_checkpoint_beside(&mut store, newest.as_ref(), loading, || {
             let index = newest.as_ref().map(|file| file.index);
             open_wal(data, identity, index, options)
         })?;
-    if found.is_too_long {
+    let state_bytes = checkpoint.as_ref().map_or(0, |it| it.0.peak_bytes());
+    let room = match options.replay_bytes_max {
+        u64::MAX => u64::MAX,
+        _ => store_options
+            .index_bytes_max
+            .saturating_sub(state_bytes)
+            .max(REPLAY_BYTES_MIN),
+    };
+    let log = decode_records(&mut replayed, room);
+    if replayed.is_too_long {
         tracing::info!("the WAL is too long for the memory, so it is turned into checkpoints");
         if let Some(committed) = log.ok().and_then(|it| it.committed)
             && let entries = (&wal.reader(), committed.index())
@@ -274,19 +280,15 @@ pub fn open<F: Files>(
         },
         wal,
         store,
-        torn: found.torn,
-        closed_cleanly: found.closed_cleanly,
+        torn,
+        closed_cleanly: replayed.closed_cleanly,
     })
 }
 
-/// What opening a WAL has found, apart from its log.
-struct Found {
-    torn: Option<TornSegment>,
-    closed_cleanly: bool,
-    is_too_long: bool,
-}
+/// A start has so much memory for its entries under any limit.
+const REPLAY_BYTES_MIN: u64 = 8 << 20;
 
-type OpenedWal<F> = (Wal<F>, Result<RecoveredLog, MalformedLog>, Found);
+type OpenedWal<F> = (Wal<F>, Replayed, Option<TornSegment>);
 
 /// Opens the WAL that follows the checkpoint at `index`.
 fn open_wal<F: Files>(
@@ -306,12 +308,7 @@ fn open_wal<F: Files>(
         tracing::warn!(file = %torn.path.display(), offset = torn.offset, bytes = torn.dropped_bytes,
             "truncated a torn write at the end of the WAL; it was never acknowledged");
     }
-    let found = Found {
-        torn: contents.torn,
-        closed_cleanly: contents.replayed.closed_cleanly,
-        is_too_long: contents.replayed.is_too_long,
-    };
-    Ok((wal, decode_records(contents.replayed), found))
+    Ok((wal, contents.replayed, contents.torn))
 }
 
 /// The member will acknowledge the entries of its checkpoint, so the WAL must know of it first. Otherwise the loss of the
@@ -362,24 +359,30 @@ fn load_checkpoint_beside<T>(
 /// # Errors
 /// Fails if a record cannot be decoded, or if the checkpoint does not match its file name.
 pub fn decode_log(
-    replayed: Replayed,
+    mut replayed: Replayed,
     file: Option<&CheckpointFile>,
     checkpoint: Option<&(Store, Vec<u8>)>,
 ) -> Result<RecoveredLog, MalformedLog> {
-    after_checkpoint(decode_records(replayed)?, file, checkpoint)
+    after_checkpoint(decode_records(&mut replayed, u64::MAX)?, file, checkpoint)
 }
 
-fn decode_records(replayed: Replayed) -> Result<RecoveredLog, MalformedLog> {
+/// Takes the records. If the entries need more than `room` bytes of memory, they are dropped and the WAL counts as too long.
+fn decode_records(replayed: &mut Replayed, mut room: u64) -> Result<RecoveredLog, MalformedLog> {
     let mut log = RecoveredLog::default();
-    if let Some(vote) = replayed.vote {
+    if let Some(vote) = replayed.vote.take() {
         log.vote = Some(layout::decode(&vote)?);
     }
-    if let Some(committed) = replayed.committed {
+    if let Some(committed) = replayed.committed.take() {
         log.committed = Some(layout::decode(&committed)?);
     }
     log.entries.reserve_exact(replayed.entries.len());
-    for (index, payload) in replayed.entries {
+    for (index, payload) in std::mem::take(&mut replayed.entries) {
         let entry = layout::decode(&payload).map_err(|it| MalformedLog::Entry(index, it))?;
+        room = room.saturating_sub(raft::replay_bytes(&entry));
+        if room == 0 {
+            (log.entries, replayed.is_too_long) = (Vec::new(), true);
+            break;
+        }
         log.entries.push(entry);
     }
     Ok(log)

@@ -59,8 +59,10 @@ pub struct StoreFiles<F: Files> {
     /// The files of each manifest that the next start may load, with its index. These references keep them on disk.
     manifests: Vec<(u64, Arc<FileSet>)>,
     /// The incoming snapshot and its files so far.
-    staged: Option<(Weak<()>, Result<Staged<F>, String>)>,
+    staged: Option<(Weak<()>, StagedFiles<F>)>,
 }
+
+type StagedFiles<F> = Result<Staged<F>, String>;
 
 /// A durable checkpoint.
 pub struct Written {

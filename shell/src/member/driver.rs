@@ -56,7 +56,7 @@ pub(crate) struct Driver {
     pub(crate) reads: ReadThreads,
     pub(crate) published: Arc<ArcSwap<Published>>,
     /// Drops replaced views on another thread: freeing a large tree would delay the next write.
-    pub(crate) replaced: Sender<Arc<Published>>,
+    pub(crate) replaced: SyncSender<Arc<Published>>,
     /// One queue per connection thread, like the view feeds.
     pub(crate) response_queues: Vec<ResponseQueue>,
     pub(crate) view_feeds: Vec<ViewFeed>,
@@ -336,8 +336,8 @@ impl Driver {
         self.view_feeds
             .iter()
             .for_each(|feed| feed.push(&published));
-        // At the very end the dropping thread is gone, and the view is dropped here.
-        let _ = self.replaced.send(replaced);
+        // If the dropping thread lags or is gone, the view is dropped here.
+        let _ = self.replaced.try_send(replaced);
         self.update_members(&published.members);
         self.report_ready();
     }

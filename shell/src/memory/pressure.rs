@@ -30,7 +30,8 @@ pub(crate) async fn monitor(report: impl Fn(MemoryPressure)) {
     let mut reported = MemoryPressure::Low;
     loop {
         let (limit, mut used) = (LIMIT_BYTES.load(Relaxed), used_bytes());
-        let (high, critical) = (limit / 4 * 3, limit / 20 * 17);
+        // Above the first threshold, the tombstones of a full store would hardly fit any more.
+        let (high, critical) = (limit / 3 * 2, limit / 5 * 4);
         if used >= high {
             let _ = tokio::task::spawn_blocking(release_free_memory).await;
             used = used_bytes();

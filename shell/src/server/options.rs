@@ -129,10 +129,10 @@ pub(super) fn wal_options(config: &Config, memory: MemoryBudget) -> WalOptions {
     WalOptions {
         segment_bytes: memory.log_bytes,
         sync: !config.unsafe_no_fsync,
-        // A start holds the entries as bytes, decoded, and in the state.
+        // A start reads the entries while it loads the index.
         replay_bytes_max: memory
             .spare_bytes
-            .map_or(u64::MAX, |it| (it / 2).max(memory.log_bytes * 3 / 2)),
+            .map_or(u64::MAX, |it| (it / 4).max(memory.log_bytes * 3 / 2)),
         ..WalOptions::default()
     }
 }

@@ -41,9 +41,9 @@ use crate::member::queue::{CallQueue, CallReceiver};
 use crate::member::waiter::{EventLoop, Waiter};
 use crate::member::wal_queue::WalQueue;
 use crate::peers::PeerThread;
-use crate::sync::mpsc::{Sender, SyncSender, channel};
+use crate::signals;
+use crate::sync::mpsc::{Sender, SyncSender, channel, sync_channel};
 use crate::sync::{Instant, thread};
-use crate::{background, signals};
 
 #[cfg(test)]
 mod interleavings;
@@ -115,7 +115,7 @@ pub(super) struct MemberThread {
     pub(super) wal: SyncSender<WalOp>,
     pub(super) checkpoints: Sender<Job>,
     pub(super) reads: ReadThreads,
-    pub(super) replaced: Sender<Arc<Published>>,
+    pub(super) replaced: SyncSender<Arc<Published>>,
     pub(super) compaction_hasher: CompactionHasher,
     pub(super) compacted_views: Option<CompactedViews>,
     pub(super) compactions: Option<SyncSender<View>>,
@@ -305,9 +305,12 @@ pub(super) fn spawn_checkpoints(
 
 /// Drops replaced views. Those that come within a pause are dropped together, because waking the thread for each would
 /// cost more than dropping it.
-pub(super) fn spawn_dropper() -> io::Result<Sender<Arc<Published>>> {
-    let (sender, receiver) = channel();
-    background::spawn("drop", move || {
+///
+/// Each view has its own copies of the leaves that its successor has changed. So the queue is bounded, and the thread has
+/// the normal priority.
+pub(super) fn spawn_dropper() -> io::Result<SyncSender<Arc<Published>>> {
+    let (sender, receiver) = sync_channel(2 * DROP_BATCH as usize);
+    thread::Builder::new().name("drop".into()).spawn(move || {
         let mut pause = DROP_PAUSE_MIN;
         while let Ok(first) = receiver.recv() {
             drop(first);

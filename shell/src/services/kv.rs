@@ -90,12 +90,11 @@ impl KvService {
             selection.lacks_values(),
         ) {
             (true, false) => Ok(Reply::Small(selection)),
-            (false, false) => reply::of_read(&self.request.call, selection.into_message()),
             // Boxed, so that they do not enlarge the future of every call.
             (true, true) => Box::pin(values::load(&self.request.context, selection))
                 .await
                 .map(Reply::Small),
-            (false, true) => {
+            (false, _) => {
                 Box::pin(values::reply(
                     &self.request,
                     selection.into_message(),

@@ -80,7 +80,7 @@ pub(crate) async fn reply<T>(
     let is_crowded = |it: &Published| {
         it.limits
             .memory
-            .is_some_and(|limit| it.usage.memory_bytes > limit.bytes / 4)
+            .is_some_and(|limit| it.usage.memory_bytes > limit.bytes / 16)
     };
     if message.files().is_none()
         && (bytes <= 8 * PIECE_BYTES || !is_crowded(&request.context.published()))

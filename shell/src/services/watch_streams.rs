@@ -5,6 +5,7 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
+use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::ops::Deref;
 use std::sync::Arc;
@@ -100,11 +101,18 @@ pub(crate) async fn report(thread: usize, patience: Duration, bytes_max: impl Fn
         &metrics::WATCHERS,
         &metrics::SLOW_WATCHERS,
     ];
-    let (mut reported, mut released_bytes_min) = ([0; 3], 0);
+    let (mut reported, mut checks) = ([0; 3], VecDeque::<(Duration, u64)>::new());
     loop {
-        let needed = with_watches(|it| it.streams.source().newest().released_bytes_min);
-        let is_short = std::mem::replace(&mut released_bytes_min, needed) < needed;
-        let patience = if is_short { Duration::ZERO } else { patience };
+        // A stream has less time if the member needs what has been released since the check before it began to hold it.
+        let patience = with_watches(|it| {
+            let (now, published) = (it.origin.elapsed(), it.streams.source().newest());
+            checks.retain(|(at, _)| now - *at <= patience);
+            checks.push_back((now, published.view.released_bytes()));
+            match checks.partition_point(|it| it.1 < published.released_bytes_min) {
+                0 => patience,
+                next => checks.get(next).map_or(Duration::ZERO, |it| now - it.0),
+            }
+        });
         with_watches(|it| it.streams.set_bytes_max(bytes_max()));
         if with_watches(|it| it.streams.end_slow(it.origin.elapsed(), patience)) > 0 {
             tracing::warn!(

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use crate::api::error::RequestError;
 use crate::api::response::ClientResponse;
+use crate::config::MemoryPressure;
 use crate::member::context::Context;
 use crate::member::{Member, Output};
 use crate::mvcc::{FileSet, Record, Store};
@@ -315,6 +316,7 @@ impl Member {
                 state_bytes: state_machine.state.kv().bytes_in_use(),
                 state_memory_bytes: state_machine.state.kv().index_record_bytes(),
                 has_peers: self.cx.published.members.len() > 1,
+                lacks_memory: self.storage.eviction.pressure > MemoryPressure::Low,
             }
         };
         self.storage

@@ -10,6 +10,7 @@ use crate::config::MemoryPressure;
 use crate::member::context::Context;
 use crate::mvcc::{Record, Store};
 use crate::sizes::Size;
+use crate::state::quota::with_tombstone_reserve;
 
 /// The pause between two slices, unless an input comes first.
 const PAUSE: Duration = Duration::from_micros(100);
@@ -28,6 +29,8 @@ pub(crate) struct Eviction {
     repacked: Option<Record>,
     /// [`View::released_bytes`](crate::mvcc::View::released_bytes) at the end of the last pass.
     repacked_at: u64,
+    /// Other threads take a while to drop their views. Until then, the member counts as freeing memory.
+    releasing_until: Option<Duration>,
 }
 
 impl Eviction {
@@ -38,6 +41,7 @@ impl Eviction {
         let (values, is_deleting) = (cx.config.values, data.is_deleting);
         let pinned_max = usize::try_from(data.memory_bytes_max() / PINNED_DIVISOR);
         let pinned_max = Size::PinnedBytes.or(pinned_max.unwrap_or(usize::MAX)) as u64;
+        let quota = data.memory_bytes_max();
         let kv = data.state.kv_mut();
         if kv.residency.inline_bytes.is_none() {
             kv.track_values(values.inline_bytes);
@@ -52,19 +56,39 @@ impl Eviction {
             && (kv.evict(if is_pressed { 0 } else { values.budget_bytes }, records)
                 || is_pressed && !is_pinned && self.repack(kv, pinned_max, records));
         self.next_slice = has_more.then_some(cx.now + PAUSE);
-        if is_pressed {
-            self.released_bytes_min = kv
-                .view
-                .released_bytes
-                .saturating_sub(pinned_max)
-                .max(self.released_bytes_min);
-            cx.executor
-                .enter(|| cx.outbox.borrow_mut().end_readers(self.released_bytes_min));
+        // A large delete cannot wait for pressure, so old views must always leave the reserve for its tombstones.
+        let room = with_tombstone_reserve(quota)
+            .saturating_sub(kv.peak_bytes())
+            .max(pinned_max / 2);
+        if is_pressed || kv.peak_bytes() > quota / 2 {
+            self.end_readers(
+                cx,
+                kv,
+                if is_pressed {
+                    room.min(pinned_max)
+                } else {
+                    room
+                },
+            );
         }
+        self.releasing_until.take_if(|at| *at <= cx.now);
         let is_freeing = has_more
+            || self.releasing_until.is_some()
             || !kv.is_compaction_finished()
             || checkpoints.is_older_than(self.released_bytes_min);
         data.waits.holds_puts = self.pressure == MemoryPressure::Critical && is_freeing;
+    }
+
+    /// Has the readers ended whose views may keep more than `pinned_max` bytes alive.
+    fn end_readers(&mut self, cx: &Context, kv: &Store, pinned_max: u64) {
+        let min = kv.view.released_bytes.saturating_sub(pinned_max);
+        // Small steps would cause a view for each slice of a compaction, and a wait for each small one.
+        if min > self.released_bytes_min + pinned_max / 4 {
+            self.released_bytes_min = min;
+            self.releasing_until = Some(cx.now + cx.config.election_timeout);
+            cx.executor
+                .enter(|| cx.outbox.borrow_mut().end_readers(min));
+        }
     }
 
     /// Repacks a slice if enough has been released since the last pass to leave large gaps. Returns whether there is more.
@@ -95,5 +119,8 @@ impl Eviction {
 
     pub(crate) fn deadline(&self) -> Option<Duration> {
         self.next_slice
+            .into_iter()
+            .chain(self.releasing_until)
+            .min()
     }
 }

@@ -21,9 +21,6 @@ use crate::recovery::RecoveryError;
 /// The store of a checkpoint, and its encoded metadata.
 type Loaded = Result<(Store, Vec<u8>), RecoveryError>;
 
-/// A start has room for so many bytes of entries under any memory limit.
-const ENTRY_BYTES_MIN: u64 = 4 << 20;
-
 impl<F: Files> StoreFiles<F> {
     /// Whether the checkpoint is a single file that should be loaded with [`StoreFiles::convert`]. That is one from a restore
     /// that exceeds the budget for values, or any that might not fit into memory.
@@ -34,21 +31,6 @@ impl<F: Files> StoreFiles<F> {
             (is_restored || file.bytes > self.options.index_bytes_max / 3)
                 && !self.is_manifest(file)?,
         )
-    }
-
-    /// The bytes of entries that a start can hold beside the index. With its tombstones, that takes about twice the size of its
-    /// files, and short entries take several times their size.
-    pub fn room_for_entries(&self) -> u64 {
-        let files = &self.dir.shared.files;
-        let paths = files.list(&self.dir.path).unwrap_or_default();
-        let indexes = paths
-            .iter()
-            .filter(|it| it.extension().is_some_and(|it| it == INDEX));
-        let bytes: u64 = indexes
-            .flat_map(|it| files.metadata(it))
-            .map(|it| it.bytes)
-            .sum();
-        (self.options.index_bytes_max.saturating_sub(2 * bytes) / 6).max(ENTRY_BYTES_MIN)
     }
 
     /// Loads a checkpoint without changing the directory. Values in value files are loaded if all of them fit the budget.

@@ -1,5 +1,6 @@
 //! Whatever a client can make a member hold or read has a bound.
 
+mod full_index;
 mod random_requests;
 
 use std::fs;

@@ -1,0 +1,83 @@
+//! A member whose index has all the memory that it may take stays below its limit.
+
+use metastore_proto::etcdserverpb::request_op::Request;
+use metastore_proto::etcdserverpb::{RequestOp, TxnRequest};
+
+use super::*;
+
+/// Puts keys of this length until the store is full.
+async fn fill_index(server: &ServerProcess, key_bytes: usize) {
+    let mut kv = server.connect().await.kv;
+    let put = |number| RequestOp {
+        request: Some(Request::RequestPut(PutRequest {
+            key: format!("k{number:0key_bytes$}").into(),
+            ..PutRequest::default()
+        })),
+    };
+    for first in (0..MEMORY_BYTES).step_by(128) {
+        let txn = TxnRequest {
+            success: (first..first + 128).map(put).collect(),
+            ..TxnRequest::default()
+        };
+        if let Err(error) = kv.txn(txn).await {
+            return assert!(
+                first > 0 && error.message().contains("space exceeded"),
+                "{error}"
+            );
+        }
+    }
+}
+
+#[tokio::test]
+#[ignore = "takes over ten seconds of CPU time, so CI runs it"]
+async fn an_unread_list_does_not_keep_the_keys_that_have_been_written_again() {
+    let server = start_with(0).await;
+    let client = JsonClient::new(&server.client_url());
+    fill_index(&server, 1000).await;
+    let all = RangeRequest {
+        key: "k".into(),
+        range_end: "l".into(),
+        ..RangeRequest::default()
+    };
+    let _reader = stall(&server, &RawCall::grpc("KV/Range", &all), 1000);
+    sleep(Duration::from_secs(2)).await;
+    let deleted = client.ok("DeleteRange", all_keys()).await;
+    client
+        .ok(
+            "Compact",
+            json!({"revision": deleted["header"]["revision"]}),
+        )
+        .await;
+    let put = client.ok("Put", json!({"key": bytes("last")})).await;
+    client
+        .ok("Compact", json!({"revision": put["header"]["revision"]}))
+        .await;
+    fill_index(&server, 1000).await;
+    client.ok("DeleteRange", all_keys()).await;
+    assert!(
+        peak_bytes(&server) < MEMORY_BYTES,
+        "{}",
+        peak_bytes(&server)
+    );
+}
+
+#[tokio::test]
+#[ignore = "takes over ten seconds of CPU time, so CI runs it"]
+async fn a_short_wal_with_a_million_tiny_keys_and_their_delete_is_replayed() {
+    let mut server = start_with(0).await;
+    fill_index(&server, 8).await;
+    // On a busy machine the call times out, but the delete goes on.
+    let client = JsonClient::new(&server.client_url());
+    eventually("all keys are deleted", async || {
+        client.call("DeleteRange", all_keys()).await
+    })
+    .await;
+    server.stop();
+    server.spawn();
+    server.wait_for_health("/health?exclude=NOSPACE");
+    assert!(
+        peak_bytes(&server) < MEMORY_BYTES,
+        "{}",
+        peak_bytes(&server)
+    );
+}
