@@ -64,6 +64,11 @@ impl LogStorage {
         self.log.borrow().vote.map_or(0, |vote| vote.leader_id.term)
     }
 
+    /// Whether that vote names an elected leader.
+    pub(crate) fn knows_leader(&self) -> bool {
+        self.log.borrow().vote.is_some_and(|it| it.committed)
+    }
+
     /// The position of the last entry.
     pub(crate) fn last_id(&self) -> Option<LogId> {
         self.log.borrow().last_log_id()

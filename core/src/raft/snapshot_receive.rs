@@ -178,7 +178,11 @@ impl IncomingSnapshot {
         incoming.last_chunk_at = now;
         let vote = chunk.vote;
         let handled = incoming.handle_chunk(chunk, receiver, self.values.inline_bytes);
-        self.overflow = incoming.take_overflow(handled == Ok(true));
+        // Late chunks may reach the process that has started from their snapshot.
+        let is_covered = matches!(&incoming.spool, Some(Some(it)) if Some(it.position.index()) <= receiver.applied);
+        self.overflow = incoming
+            .take_overflow(handled == Ok(true))
+            .filter(|_| !is_covered);
         match handled {
             Ok(false) => ChunkResult::Acknowledged,
             Ok(true) => self.finish(vote, &receiver.store.view),

@@ -40,9 +40,13 @@ impl Leader {
             last.committed_leader_id().term,
             metrics::vote(&cx.raft).leader_id,
         );
+        // A member that starts from the leader's snapshot may still have its vote for a loser of that term.
+        let has_followed = cx.log.knows_leader() || cx.log.contains(last);
         // A member that has lost data may vote twice in a term.
-        let is_second_leader =
-            term == vote.leader_id.term && term == own.term && own != vote.leader_id;
+        let is_second_leader = has_followed
+            && term == vote.leader_id.term
+            && term == own.term
+            && own != vote.leader_id;
         // This leader has grown from another copy of this member's data.
         let follows_sole_voter =
             term <= vote.leader_id.term && cx.led_terms.contains(&term) && cx.is_only_voter();

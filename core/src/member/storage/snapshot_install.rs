@@ -68,6 +68,7 @@ impl SnapshotInstall {
             let data = cx.state_machine.borrow();
             let receiver = Receiver {
                 store: data.state.kv(),
+                applied: data.applied(),
                 quota: data.memory_bytes_max(),
                 pressure,
             };
@@ -146,12 +147,7 @@ impl SnapshotInstall {
             .report
             .take()
             .unwrap_or_else(|| outbox.borrow().transfers.begin(from, false));
-        let is_needed = snapshot.in_memory.is_some()
-            || snapshot.position.map(|it| it.index()) > cx.state_machine.borrow().applied();
-        let (overflow, must_restart) = (
-            overflow.filter(|_| is_needed),
-            Rc::clone(&self.must_restart),
-        );
+        let must_restart = Rc::clone(&self.must_restart);
         let (staged, installer) = (stage(cx, overflow), self.installer.clone());
         cx.spawn(async move {
             let reply = match (staged.await, snapshot.in_memory) {
@@ -160,11 +156,11 @@ impl SnapshotInstall {
                     installer.install(vote, *snapshot).await
                 }
                 // The leader gets no reply until the next process has loaded the snapshot.
-                (Ok(_), None) if is_needed => {
+                (Ok(Some(_)), None) => {
                     report.end(true);
                     return must_restart.set(true);
                 }
-                (Ok(_), None) => {
+                (Ok(None), None) => {
                     Reply::Failed("this member has caught up without the snapshot".into())
                 }
                 (Err(error), _) => Reply::Failed(error),

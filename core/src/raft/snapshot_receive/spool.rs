@@ -21,6 +21,7 @@ const INFALLIBLE: &str = "a vector takes all bytes";
 #[derive(Clone, Copy)]
 pub(crate) struct Receiver<'a> {
     pub(crate) store: &'a Store,
+    pub(crate) applied: Option<u64>,
     /// Its memory quota in bytes, or `u64::MAX`.
     pub(crate) quota: u64,
     pub(crate) pressure: MemoryPressure,

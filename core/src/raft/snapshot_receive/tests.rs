@@ -15,6 +15,7 @@ const NOW: Duration = Duration::from_secs(1);
 fn roomy(store: &Store) -> Receiver<'_> {
     Receiver {
         store,
+        applied: None,
         quota: u64::MAX,
         pressure: Default::default(),
     }
@@ -246,6 +247,7 @@ fn receive(own: &State, quota: u64, chunks: Vec<Chunk>) -> (ChunkResult, Vec<Sta
                 NOW,
                 Receiver {
                     quota,
+                    applied: own.applied(),
                     ..roomy(own.kv())
                 },
             );
@@ -306,4 +308,14 @@ fn a_snapshot_that_is_damaged_cut_short_or_too_large_is_rejected() {
             ChunkResult::Rejected(_)
         ));
     }
+}
+
+#[test]
+fn a_snapshot_that_a_full_member_has_already_is_not_written() {
+    let state = state();
+    assert!(
+        receive(&state, state.kv().peak_bytes(), chunks(&state, 1, 1))
+            .1
+            .is_empty()
+    );
 }

@@ -169,12 +169,8 @@ fn totals(profiles: &str) -> [f64; 2] {
             Some(("totals", total)) => instructions += number(total),
             Some(("cfn", name)) => callee = name,
             Some(("calls", count))
-                if [
-                    "mi_malloc_aligned",
-                    "mi_zalloc_aligned",
-                    "mi_realloc_aligned",
-                ]
-                .contains(&callee) =>
+                if ["mi_malloc", "mi_zalloc", "mi_realloc"]
+                    .contains(&callee.trim_end_matches("_aligned")) =>
             {
                 allocations += number(count)
             }

@@ -89,13 +89,14 @@ async fn a_restore_and_a_start_whose_keys_cannot_fit_into_memory_refuse_with_the
     let limit = 300 * MIB;
     server.limit_memory(limit);
     let mut restore = limited(&folder, limit, "snapshot restore keys");
+    // Each key is just over 1 MiB, and is charged its size class of 1.25 MiB.
     for error in [
         server.run_to_error().stderr,
         run_to_exit(&mut restore).stderr,
     ] {
         assert!(
-            (160..180).any(|it| error.contains(&format!("need about {it} MiB")))
-                && error.contains("leaves only 138 MiB"),
+            (200..220).any(|it| error.contains(&format!("need about {it} MiB")))
+                && error.contains("leaves only 171 MiB"),
             "{error}"
         );
     }
