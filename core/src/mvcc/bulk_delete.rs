@@ -91,6 +91,7 @@ impl Store {
         self.usage.join(fork);
         // A checkpoint may have ended during the delete.
         (self.view.files, self.view.moves) = (before.view.files, before.view.moves);
+        self.view.released_bytes = before.view.released_bytes;
         self.residency = before.residency;
         self.view.log.push(delete.tombstones);
         self.view.revision += 1;

@@ -387,6 +387,9 @@ impl StateMachine {
         };
         while delete.delete_some(keys) {
             self.pause().await;
+            while self.data.borrow().waits.holds_delete {
+                TypeConfig::sleep(self.repair_interval).await;
+            }
         }
         self.data.borrow_mut().is_deleting = false;
         Some(delete)

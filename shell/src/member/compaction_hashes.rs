@@ -13,8 +13,9 @@ use metastore_core::state::published::Published;
 use metastore_proto::etcdserverpb::HashKvResponse;
 use parking_lot::Mutex;
 
-use crate::background;
+use crate::metrics;
 use crate::sync::mpsc::{Receiver, Sender, channel};
+use crate::sync::thread;
 
 /// The hashes of recent compactions. Clones share the same hashes.
 #[derive(Clone, Default)]
@@ -40,7 +41,10 @@ impl CompactionHashes {
     /// Starts the thread that computes the hashes.
     pub(crate) fn spawn(&self) -> io::Result<CompactionHasher> {
         let (to_hash, compactions) = channel::<Weak<CompactionHash>>();
-        background::spawn("hashes", move || compute_all(&compactions))?;
+        // It keeps the normal priority, because nothing else can make it drop its view.
+        thread::Builder::new()
+            .name("hashes".into())
+            .spawn(move || compute_all(&compactions))?;
         Ok(CompactionHasher {
             hashes: self.clone(),
             to_hash,
@@ -86,6 +90,7 @@ impl CompactionHasher {
             .saturating_sub(now.usage.memory_bytes)
             / 2
             > kept_bytes_max
+            || metrics::MEMORY_PRESSURE.get() > 0
         {
             return;
         }

@@ -166,7 +166,8 @@ impl MemoryBudget {
         let spare_bytes = (rest / 3).max(1);
         let state_bytes = match limit.counts_mappings() {
             true => 0,
-            false => (limit.usable() / 100 * 58).min(rest / 100 * 78),
+            false => (limit.usable() / 100 * 58)
+                .min(limit.usable().saturating_sub(HEADROOM_BYTES) / 7 * 5),
         }
         .max(state_bytes_min(spare_bytes));
         Self {
@@ -202,6 +203,9 @@ const VALUE_BYTES_MAX: u64 = 128 << 20;
 
 /// Bytes of a server without data but with some clients.
 const PROGRAM_BYTES: u64 = 64 << 20;
+
+/// The bytes that a full state and its tombstones leave of a low limit.
+const HEADROOM_BYTES: u64 = 96 << 20;
 
 /// The limits of the log's share, in bytes. With more, starts would only be slower; with less, checkpoints would never
 /// end.

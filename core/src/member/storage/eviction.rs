@@ -31,6 +31,8 @@ pub(crate) struct Eviction {
     repacked_at: u64,
     /// Other threads take a while to drop their views. Until then, the member counts as freeing memory.
     releasing_until: Option<Duration>,
+    /// Whether all readers have been ended for the current large delete.
+    has_made_room: bool,
 }
 
 impl Eviction {
@@ -50,7 +52,8 @@ impl Eviction {
             self.pressure >= MemoryPressure::High,
             2 * cx.config.limits.compaction_changes,
         );
-        let is_pinned = checkpoints.is_older_than(self.released_bytes_min);
+        // A checkpoint would keep the originals of repacked records.
+        let is_pinned = checkpoints.is_running();
         // A large delete works on a copy of the store, which would bring the old records back.
         let has_more = !is_deleting
             && (kv.evict(if is_pressed { 0 } else { values.budget_bytes }, records)
@@ -71,12 +74,20 @@ impl Eviction {
                 },
             );
         }
+        let is_critical = self.pressure == MemoryPressure::Critical;
+        self.has_made_room &= is_deleting;
+        // Even without a compaction, readers hold their lists and the leaves that writes have copied since.
+        if is_deleting && is_critical && !std::mem::replace(&mut self.has_made_room, true) {
+            kv.view.released_bytes += 1;
+            self.end_readers(cx, kv, 0);
+        }
         self.releasing_until.take_if(|at| *at <= cx.now);
         let is_freeing = has_more
             || self.releasing_until.is_some()
             || !kv.is_compaction_finished()
             || checkpoints.is_older_than(self.released_bytes_min);
-        data.waits.holds_puts = self.pressure == MemoryPressure::Critical && is_freeing;
+        data.waits.holds_puts = is_critical && is_freeing;
+        data.waits.holds_delete = is_critical && self.releasing_until.is_some();
     }
 
     /// Has the readers ended whose views may keep more than `pinned_max` bytes alive.

@@ -33,6 +33,8 @@ pub(crate) struct ApplyWaits {
     memory: Option<OneshotSenderOf<TypeConfig, ()>>,
     /// Whether the process is about to run out of memory, and some is being freed.
     pub(crate) holds_puts: bool,
+    /// Whether a large delete must give the readers time to drop their views.
+    pub(crate) holds_delete: bool,
     /// Counts the starts and the ends of loads, so it is odd during one.
     loads: u64,
     /// The record whose damaged value the next entry needs.
