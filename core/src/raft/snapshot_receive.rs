@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::raft::SnapshotResponse;
+use openraft::type_config::TypeConfigExt;
 
 pub(crate) use self::spool::Receiver;
 use self::spool::Spool;
@@ -19,7 +20,7 @@ use super::disk_op::Stage as StagedValues;
 use super::network::Reply;
 use super::snapshot_send::{self, Chunk, DISTANT_CHUNKS_MAX};
 use super::state_machine::snapshot_from;
-use super::types::{LogId, Snapshot, Vote};
+use super::types::{LogId, Snapshot, TypeConfig, Vote};
 use crate::config::ValueConfig;
 use crate::mvcc::{Record, View};
 use crate::storage::checkpoint::Decoder;
@@ -111,6 +112,17 @@ pub(crate) fn snapshot_reply(own: Vote) -> Reply {
 }
 
 impl Installation {
+    /// Waits until the leader asks for the result, which shows that it has all acknowledgements, or for `limit`.
+    pub(crate) async fn until_asked(this: &SharedInstallation, limit: Duration) {
+        const CHECKS: u32 = 10;
+        for _ in 0..CHECKS {
+            if this.borrow().waiting_call.is_some() {
+                return;
+            }
+            TypeConfig::sleep(limit / CHECKS).await;
+        }
+    }
+
     /// Sets the result. Returns the request that waits for it, if there is one.
     pub(crate) fn finish(&mut self, reply: Reply) -> Option<u64> {
         self.reply = Some(reply);

@@ -387,9 +387,7 @@ impl StateMachine {
         };
         while delete.delete_some(keys) {
             self.pause().await;
-            while self.data.borrow().waits.holds_delete {
-                TypeConfig::sleep(self.repair_interval).await;
-            }
+            self.await_readers().await;
         }
         self.data.borrow_mut().is_deleting = false;
         Some(delete)

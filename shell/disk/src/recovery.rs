@@ -236,14 +236,7 @@ pub fn open<F: Files>(
             let index = newest.as_ref().map(|file| file.index);
             open_wal(data, identity, index, options)
         })?;
-    let state_bytes = checkpoint.as_ref().map_or(0, |it| it.0.peak_bytes());
-    let room = match options.replay_bytes_max {
-        u64::MAX => u64::MAX,
-        _ => store_options
-            .index_bytes_max
-            .saturating_sub(state_bytes)
-            .max(REPLAY_BYTES_MIN),
-    };
+    let room = replay_room(options, store_options, &checkpoint);
     let log = decode_records(&mut replayed, room);
     if replayed.is_too_long {
         tracing::info!("the WAL is too long for the memory, so it is turned into checkpoints");
@@ -287,6 +280,18 @@ pub fn open<F: Files>(
 
 /// A start has so much memory for its entries under any limit.
 const REPLAY_BYTES_MIN: u64 = 8 << 20;
+
+/// The memory that the checkpoint leaves for the entries, in bytes. A start that takes a WAL of any length has no limit.
+fn replay_room(wal: WalOptions, store: StoreOptions, checkpoint: &Loaded) -> u64 {
+    let state_bytes = checkpoint.as_ref().map_or(0, |it| it.0.peak_bytes());
+    match wal.replay_bytes_max {
+        u64::MAX => u64::MAX,
+        _ => store
+            .index_bytes_max
+            .saturating_sub(state_bytes)
+            .max(REPLAY_BYTES_MIN),
+    }
+}
 
 type OpenedWal<F> = (Wal<F>, Replayed, Option<TornSegment>);
 

@@ -15,7 +15,8 @@ use crate::raft::metrics;
 use crate::raft::network::Reply;
 use crate::raft::snapshot_install::Installer;
 use crate::raft::snapshot_receive::{
-    ChunkResult, IncomingSnapshot, Received, Receiver, SharedInstallation, snapshot_reply,
+    ChunkResult, IncomingSnapshot, Installation, Received, Receiver, SharedInstallation,
+    snapshot_reply,
 };
 use crate::raft::snapshot_send::Chunk;
 use crate::raft::transfers::Transfer;
@@ -147,6 +148,7 @@ impl SnapshotInstall {
             .report
             .take()
             .unwrap_or_else(|| outbox.borrow().transfers.begin(from, false));
+        let patience = cx.config.election_timeout;
         let must_restart = Rc::clone(&self.must_restart);
         let (staged, installer) = (stage(cx, overflow), self.installer.clone());
         cx.spawn(async move {
@@ -158,6 +160,8 @@ impl SnapshotInstall {
                 // The leader gets no reply until the next process has loaded the snapshot.
                 (Ok(Some(_)), None) => {
                     report.end(true);
+                    // An acknowledgement that the restart loses costs the leader the long timeout of a chunk.
+                    Installation::until_asked(&installation, patience).await;
                     return must_restart.set(true);
                 }
                 (Ok(None), None) => {

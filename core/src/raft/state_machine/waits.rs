@@ -124,6 +124,13 @@ impl StateMachine {
         }
     }
 
+    /// Holds back a large delete while readers are dropping their views.
+    pub(super) async fn await_readers(&self) {
+        while self.data.borrow().waits.holds_delete {
+            TypeConfig::sleep(self.repair_interval).await;
+        }
+    }
+
     /// Loads what an entry needs, and adds the records that should be evicted again afterwards to `loaded`. It clears
     /// `with_response` if only the response lacks values.
     pub(super) async fn await_values(
