@@ -306,6 +306,11 @@ impl Machines<'_> {
                 self.tell(format!("  machine {at} resumes"));
                 self.start_process(at);
             }
+            Output::Stop(Stop::LoadsSnapshot) => {
+                machine.end_process();
+                self.tell(format!("  machine {at} loads a snapshot"));
+                self.start_process(at);
+            }
             Output::Stop(Stop::Retired { cluster_id }) => {
                 let former = Owner {
                     cluster_id,
