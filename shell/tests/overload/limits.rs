@@ -222,12 +222,12 @@ fn writes_that_would_wait_for_more_than_a_second_are_rejected_at_once() {
 fn all_responses_together_have_a_limit() {
     let server = server(&["--max-inflight-response-bytes=1000000"], 2000);
     let mut client = unread(&server, &RawCall::grpc("KV/Range", &range("k", "l")), 100);
-    // Each points to 2,000 records with 32 kB.
-    client.run_until(|it| it.rejected >= 80);
-    assert!(client.open_calls() >= 15);
+    // Each points to 2,000 records with 16 kB, of which 4 are free. So 41 fit into the half that a connection gets.
+    client.run_until(|it| it.rejected >= 57);
+    assert!(client.open_calls() >= 38);
     assert_serves_another_client(&server);
     single_threaded_runtime().block_on(async {
-        let never_fits = server.connect().await.kv.txn(listings(10)).await;
+        let never_fits = server.connect().await.kv.txn(listings(20)).await;
         let error = "InvalidArgument: etcdserver: too many operations in txn request";
         assert_eq!(never_fits.map(drop).map_err(status_text), Err(error.into()));
     });
