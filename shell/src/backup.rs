@@ -140,7 +140,9 @@ impl Backups {
             let needed = member.needs_memory_of(&member.published().view);
             let written = match select(pin!(self.write_due(member)), pin!(needed)).await {
                 Either::Left((written, _)) => written,
-                Either::Right(_) => Err(anyhow!("the member needed its memory after a compaction")),
+                Either::Right(_) => {
+                    Err(anyhow!("the member needed the memory that the backup held"))
+                }
             };
             let pause = match written {
                 Ok(pause) => {

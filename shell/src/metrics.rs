@@ -200,10 +200,10 @@ metrics! {
         "1 while a disk of this member is full, fails or hangs, its files are gone, or its memory is too small.");
     HAS_DROPPED_OUT: IntGauge = register_int_gauge!("metastore_has_dropped_out",
         "1 while this member refuses entries because of such trouble.");
-
-    // The values in files.
     MEMORY_PRESSURE: IntGauge = register_int_gauge!("metastore_memory_pressure",
         "1 if the process uses two thirds of its memory limit, 2 if it uses four fifths, and otherwise 0.");
+
+    // The values in files.
     RESIDENT_VALUE_BYTES: IntGauge = register_int_gauge!("metastore_values_in_memory_bytes",
         "The size of the values that count against --value-memory-bytes.");
     STORE_FILE_BYTES: IntGauge = register_int_gauge!("metastore_store_files_bytes",

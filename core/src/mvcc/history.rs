@@ -177,6 +177,10 @@ impl History {
                     Removal::Everything => chunks.trim(retained_from),
                     Removal::Chunk => chunks.drop_oldest_chunk(),
                 };
+                assert!(
+                    chunks.closed.is_empty() || !chunks.open.is_empty(),
+                    "the open chunk holds the newest record"
+                );
                 if self.iter().nth(2).is_none() {
                     match Self::from_records(&mut self.iter().cloned().collect()) {
                         Some(few) => *self = few,

@@ -60,8 +60,8 @@ impl View {
         self.compact_revision
     }
 
-    /// The memory of the index that this member had released before this view, in bytes. An older view keeps at most the
-    /// difference alive.
+    /// The memory of the records that this member had released before this view, in bytes. An older view keeps at most
+    /// the difference alive, plus the nodes of the tree that writes have copied since.
     pub fn released_bytes(&self) -> u64 {
         self.released_bytes
     }

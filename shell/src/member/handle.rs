@@ -210,7 +210,7 @@ impl MemberHandle {
                 tokio::time::sleep(pressure::INTERVAL).await;
             }
             tracing::warn!(
-                "ending a read that holds much compacted data, because memory is short; raise the memory limit if this recurs"
+                "ending a read that holds much outdated data, because memory is short; raise the memory limit if this recurs"
             );
         }
     }

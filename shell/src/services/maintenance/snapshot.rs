@@ -97,7 +97,7 @@ fn with_timeout(
         let Some(chunk) = receiver.recv().await else {
             return Some((
                 Err(Status::deadline_exceeded(
-                    "the snapshot was not read for too long, or the member needed its memory after a compaction",
+                    "the snapshot was not read for too long, or the member needed the memory that it held",
                 )),
                 None,
             ));
