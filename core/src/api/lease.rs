@@ -84,7 +84,7 @@ pub enum LeaseRequestKind {
     TimeToLive {
         /// The lease id.
         id: i64,
-        /// Whether to return its keys.
+        /// Whether to return its keys, as followers of release 0.2.0 ask. Later ones read their own.
         keys: bool,
     },
     /// Lists all leases that this member knows.

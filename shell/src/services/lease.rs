@@ -8,9 +8,10 @@ use futures_util::{Stream, StreamExt, stream};
 use metastore_core::api::command::Request as ReplicatedRequest;
 use metastore_core::api::error::ApplyError;
 use metastore_core::api::key::Keys;
-use metastore_core::api::lease::{LeaseRequestKind, LeaseResponse};
+use metastore_core::api::lease::{self, LeaseRequestKind, LeaseResponse};
 use metastore_core::api::response::CommandResponse;
 use metastore_core::auth::Access;
+use metastore_core::mvcc::leases;
 use metastore_core::mvcc::work::{BYTES_PER_UNIT, Work};
 use metastore_proto::etcdserverpb::lease_server::Lease;
 use metastore_proto::etcdserverpb::{
@@ -23,6 +24,7 @@ use tokio::time::timeout_at;
 use tonic::{Code, Request, Response, Status, Streaming};
 
 use super::renewals::Renewals;
+use super::slow_readers;
 use super::until_stopped::until_stopped;
 use crate::admission::{AdmittedRequest, blocking_read};
 use crate::metrics;
@@ -72,16 +74,49 @@ impl LeaseService {
         response.map_err(|error| status::from_request_error(&error))
     }
 
-    /// Reserves memory for a response with the keys of a lease, as far as this member knows them. A follower gets a copy
-    /// of them from the leader.
-    async fn reserve_for_keys(&self, id: i64) -> Result<(), Status> {
+    /// The lease as far as this member knows it.
+    async fn local_lease(&self, id: i64) -> Result<Option<leases::Lease>, Status> {
         // A published view has the leases only while auth is enabled.
         let state = self.request.context.member.state_view().await;
-        let leases = state.map_err(|it| status::from_request_error(&it))?.leases;
-        let measure = move |_: &_, work: &mut Work| {
-            let lease = leases.get(id);
-            lease.map_or(Ok(0), |it| encoded_bytes(&it.keys, work))
-        };
+        let state = state.map_err(|it| status::from_request_error(&it))?;
+        Ok(state.leases.get(id).cloned())
+    }
+
+    async fn time_to_live(&self, id: i64) -> Result<Option<lease::LeaseStatus>, Status> {
+        match self
+            .ask_lessor(LeaseRequestKind::TimeToLive { id, keys: false })
+            .await?
+        {
+            LeaseResponse::TimeToLive(status) => Ok(status),
+            _ => Err(status::unexpected_response("a time-to-live request")),
+        }
+    }
+
+    /// Only the time comes from the leader. A copy of its keys might not fit into a follower's memory.
+    async fn time_to_live_with_keys(&self, id: i64) -> Result<Option<lease::LeaseStatus>, Status> {
+        let known = self.local_lease(id).await?.unwrap_or_default();
+        let mut granted_index = known.granted_index;
+        self.reserve_for_keys(known.keys).await?;
+        while let Some(status) = self.time_to_live(id).await? {
+            self.request.catch_up().await?;
+            match self.local_lease(id).await? {
+                None => break,
+                Some(it) if it.granted_index == granted_index => {
+                    return Ok(Some(lease::LeaseStatus {
+                        keys: it.keys,
+                        ..status
+                    }));
+                }
+                // The time may be that of an earlier lease with the same id.
+                Some(it) => granted_index = it.granted_index,
+            }
+        }
+        Ok(None)
+    }
+
+    /// Reserves memory for a response with these keys.
+    async fn reserve_for_keys(&self, keys: Keys) -> Result<(), Status> {
+        let measure = move |_: &_, work: &mut Work| encoded_bytes(&keys, work);
         let (bytes, call) = (
             blocking_read::run(&self.request, measure).await?,
             &self.request.call,
@@ -179,12 +214,9 @@ impl Lease for LeaseService {
     ) -> Result<Response<LeaseTimeToLiveResponse>, Status> {
         let LeaseTimeToLiveRequest { id, keys } = request.into_inner();
         self.request.authorize(Access::AnyUser).await?;
-        if keys {
-            self.reserve_for_keys(id).await?;
-        }
-        let query = LeaseRequestKind::TimeToLive { id, keys };
-        let LeaseResponse::TimeToLive(status) = self.ask_lessor(query).await? else {
-            return Err(status::unexpected_response("a time-to-live request"));
+        let status = match keys {
+            true => self.time_to_live_with_keys(id).await?,
+            false => self.time_to_live(id).await?,
         };
         let mut response = LeaseTimeToLiveResponse {
             header: Some(self.request.context.current_header()),
@@ -199,8 +231,6 @@ impl Lease for LeaseService {
         if status.keys.is_empty() {
             return Ok(Response::new(response));
         }
-        // The keys are the leader's, so the permissions must not be older.
-        self.request.catch_up().await?;
         self.request
             .authorize(Access::ReadKeys(&status.keys))
             .await?;
@@ -211,7 +241,13 @@ impl Lease for LeaseService {
         let first = [&reply::prefix(bytes)?[..], &response.encode_to_vec()].concat();
         let pieces = || std::iter::once(first.clone()).chain(key_pieces(status.keys.clone()));
         let outline = reply::outline(&self.request.call, pieces);
-        Ok(Reply::Streamed(bytes, stream::iter(pieces().map(Ok)).boxed(), outline).into_response())
+        let (context, parts) = (
+            &self.request.context,
+            stream::iter(pieces().map(Ok)).boxed(),
+        );
+        let compact_revision = context.published().view.compact_revision();
+        let parts = slow_readers::watch(context, compact_revision, parts, |it| it.len());
+        Ok(Reply::Streamed(bytes, parts, outline).into_response())
     }
 
     async fn lease_leases(

@@ -1,16 +1,20 @@
 //! A member whose index has all the memory that it may take stays below its limit.
 
 use metastore_proto::etcdserverpb::request_op::Request;
-use metastore_proto::etcdserverpb::{RequestOp, TxnRequest};
+use metastore_proto::etcdserverpb::{
+    LeaseGrantRequest, LeaseTimeToLiveRequest, RequestOp, TxnRequest,
+};
+use metastore_test_support::cluster::Cluster;
 
 use super::*;
 
 /// Puts keys of this length until the store is full.
-async fn fill_index(server: &ServerProcess, key_bytes: usize) {
+async fn fill_index(server: &ServerProcess, key_bytes: usize, lease: i64) {
     let mut kv = server.connect().await.kv;
     let put = |number| RequestOp {
         request: Some(Request::RequestPut(PutRequest {
             key: format!("k{number:0key_bytes$}").into(),
+            lease,
             ..PutRequest::default()
         })),
     };
@@ -33,7 +37,7 @@ async fn fill_index(server: &ServerProcess, key_bytes: usize) {
 async fn an_unread_list_does_not_keep_the_keys_that_have_been_written_again() {
     let server = start_with(0).await;
     let client = JsonClient::new(&server.client_url());
-    fill_index(&server, 1000).await;
+    fill_index(&server, 1000, 0).await;
     let all = RangeRequest {
         key: "k".into(),
         range_end: "l".into(),
@@ -52,7 +56,7 @@ async fn an_unread_list_does_not_keep_the_keys_that_have_been_written_again() {
     client
         .ok("Compact", json!({"revision": put["header"]["revision"]}))
         .await;
-    fill_index(&server, 1000).await;
+    fill_index(&server, 1000, 0).await;
     client.ok("DeleteRange", all_keys()).await;
     assert!(
         peak_bytes(&server) < MEMORY_BYTES,
@@ -65,7 +69,7 @@ async fn an_unread_list_does_not_keep_the_keys_that_have_been_written_again() {
 #[ignore = "takes over ten seconds of CPU time, so CI runs it"]
 async fn a_short_wal_with_a_million_tiny_keys_and_their_delete_is_replayed() {
     let mut server = start_with(0).await;
-    fill_index(&server, 8).await;
+    fill_index(&server, 8, 0).await;
     // On a busy machine the call times out, but the delete goes on.
     let client = JsonClient::new(&server.client_url());
     eventually("all keys are deleted", async || {
@@ -80,4 +84,28 @@ async fn a_short_wal_with_a_million_tiny_keys_and_their_delete_is_replayed() {
         "{}",
         peak_bytes(&server)
     );
+}
+
+#[tokio::test]
+#[ignore = "takes over ten seconds of CPU time, so CI runs it"]
+async fn a_follower_makes_no_copy_of_the_keys_of_a_lease() {
+    const KEY_BYTES: usize = 32 << 20;
+    let mut cluster = Cluster::of(2, &[&format!("--quota-backend-bytes={KEY_BYTES}")]);
+    cluster.start();
+    let follower = &cluster.members[1 - cluster.leader().await];
+    let mut leases = follower
+        .connect()
+        .await
+        .lease
+        .max_decoding_message_size(usize::MAX);
+    leases
+        .lease_grant(LeaseGrantRequest { id: 7, ttl: 600 })
+        .await
+        .unwrap();
+    fill_index(follower, 1000, 7).await;
+    let before = peak_bytes(follower);
+    let response = leases.lease_time_to_live(LeaseTimeToLiveRequest { id: 7, keys: true });
+    assert!(response.await.unwrap().into_inner().keys.len() > 25_000);
+    let grown = peak_bytes(follower).saturating_sub(before);
+    assert!(grown < KEY_BYTES / 2, "{grown}");
 }
