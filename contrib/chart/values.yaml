@@ -42,6 +42,12 @@ backup:
   interval: 1h
   changesInterval: 10s
   retention: 24
+  # zstd or none.
+  compression: zstd
+  # The public keys of age to which backups are encrypted. A change needs no restart.
+  recipients: []
+  # A secret with the key "hmac-key", which authenticates backups. A restore then refuses all others.
+  hmacKeySecret: ""
 
 # What to do after a majority of the volumes is lost. Set one of these, and set it back to its default once it has taken effect.
 recovery:
@@ -50,6 +56,8 @@ recovery:
   # Stop all pods, and restore backup.url into the empty volume of pod 0.
   restore: false
   restoreArgs: []
+  # A secret with the key "identity", which has the private keys of age. Only the restore mounts it. Delete it afterwards.
+  identitySecret: ""
   # Begin with an empty store although there are backups.
   bootstrapDespiteBackups: false
 

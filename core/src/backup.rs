@@ -1,5 +1,6 @@
 //! The backup logic, without IO. [`Writer`] decides what a member writes next and what it may delete. [`Catalog`]
-//! decides which files a restore reads. The caller lists, reads, writes and deletes the files.
+//! decides which files a restore reads, and [`Pruning`] which backups of former members may go. The caller lists, reads,
+//! writes and deletes the files.
 //!
 //! A member writes a *series*: numbered files that hold successive states of one history. Each series has a random id
 //! and its own folder. The member stores a [`Bookmark`] for its newest file next to its WAL, so the bookmark is wiped,
@@ -11,6 +12,7 @@
 
 mod catalog;
 mod point_in_time;
+mod pruning;
 mod writer;
 
 #[cfg(test)]
@@ -19,6 +21,7 @@ mod tests;
 use std::collections::BTreeSet;
 
 pub use catalog::{Catalog, Folder, RecoveryPoint, SelectError, Selected, Series};
+pub use pruning::{Kept, Pruning};
 pub use writer::{Bookmark, Clocks, MemberState, NewSeries, Plan, Policy, Step, Writer};
 
 use crate::etcd_snapshot::Contents;
@@ -92,7 +95,7 @@ impl BackupFile {
 pub enum Object {
     /// A backup. It may be damaged or incomplete.
     Data(BackupFile),
-    /// An empty file that is written after the backup has been read back and found intact. Good backups are marked
+    /// A small file that is written after the backup has been read back and found intact. Good backups are marked
     /// because bad ones cannot reliably be removed: the bucket may forbid deletes, or the process may die first.
     Marker(BackupFile),
 }

@@ -224,7 +224,10 @@ impl State {
         }
         self.end_alarms();
         self.work += Work::WRITE * changes.len().max(1) as u64;
-        self.digest.add_entry(&self.kv, &changes, &result);
+        // A new digest makes the next backup due, so an idle cluster would never stop writing them.
+        if !matches!(command.request(), Request::BackupStamp(_)) {
+            self.digest.add_entry(&self.kv, &changes, &result);
+        }
         result
     }
 
@@ -267,6 +270,10 @@ impl State {
                 Ok(CommandResponse::MemberAnnounced)
             }
             Request::Absence(absence) => Ok(self.record_absence(absence)),
+            Request::BackupStamp(stamp) => {
+                self.cluster.add_stamp(*stamp, self.digest.value());
+                Ok(CommandResponse::MemberAnnounced)
+            }
             Request::CutOver(it) => Ok(CommandResponse::CutOver {
                 is_recorded: self.cluster.cut_over(it.revision, self.kv.revision()),
             }),

@@ -96,6 +96,7 @@ fn admitted(command: &Command) -> bool {
         | Request::NewHistory(_)
         | Request::CopyChecked(_)
         | Request::Absence(_)
+        | Request::BackupStamp(_)
         | Request::CutOver(_)
         | Request::LeaseGrant(_)
         | Request::LeaseRevoke(_)

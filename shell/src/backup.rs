@@ -4,7 +4,10 @@
 //! thread carries out the decisions of [`metastore_core::backup::Writer`].
 
 mod bookmark;
+pub mod encoding;
+pub mod keys;
 pub(crate) mod location;
+pub(crate) mod marker;
 pub mod names;
 mod s3;
 
@@ -14,18 +17,26 @@ use std::path::{Path, PathBuf};
 use std::pin::pin;
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, anyhow, ensure};
+use anyhow::{Context, Result, anyhow, ensure};
 use chrono::Utc;
 use futures_util::future::{Either, select};
+use metastore_core::api::auth::Caller;
+use metastore_core::api::command::Command;
+use metastore_core::api::history::Stamp;
 use metastore_core::backup::{Clocks, MemberState, NewSeries, Plan, Policy, Step, Writer};
 use metastore_core::etcd_snapshot::LeaseTime;
 use metastore_core::mvcc::View;
 use metastore_core::state::StateView;
+use metastore_core::state::cluster::STAMPS_SINCE;
 use metastore_disk::data_dir::MemberIdentity;
+use tokio::runtime::Handle;
 
 use self::bookmark::BookmarkFile;
+use self::encoding::Encoder;
+use self::keys::Keys;
 use self::location::Location;
-use crate::config::Config;
+use self::marker::Marker;
+use crate::config::{BackupConfig, Config};
 use crate::member::driver::Readiness;
 use crate::member::handle::MemberHandle;
 use crate::memory::pressure;
@@ -40,7 +51,7 @@ const RETRY_PAUSE_MAX: Duration = Duration::from_secs(60);
 /// The pause while the cluster has no history id yet.
 const WAIT_PAUSE: Duration = Duration::from_millis(100);
 
-/// The longest pause. The metric follows a correction of the clock within this time.
+/// The longest pause. The metric follows a correction of the clock, and the keys follow their files, within this time.
 const PAUSE_MAX: Duration = Duration::from_secs(60);
 
 /// The most views that wait in [`Backups::compactions`].
@@ -49,6 +60,12 @@ const COMPACTIONS_MAX: usize = 16;
 /// Receives a message once the member has applied everything that was committed before it started. `None` if that has
 /// already happened.
 pub(crate) type PendingReadiness = Option<Receiver<Readiness>>;
+
+/// Reads the files of the keys.
+pub(crate) fn load_keys(config: &BackupConfig) -> Result<Keys> {
+    let (recipients, hmac) = (&config.recipients_file, &config.hmac_key_file);
+    Keys::load(recipients.as_deref(), hmac.as_deref(), "--backup-")
+}
 
 pub(crate) struct Backups {
     /// The folder of this member.
@@ -60,7 +77,11 @@ pub(crate) struct Backups {
     writer: Writer,
     /// Whether the writer has seen the folder of its series since the start or the last failure.
     is_listed: bool,
-    changes_interval: Option<Duration>,
+    config: BackupConfig,
+    keys: Keys,
+    /// Why the files of the keys were last unusable, as long as they are.
+    keys_error: Option<String>,
+    cluster_id: u64,
     member_id: u64,
     started: Instant,
     unready: PendingReadiness,
@@ -111,7 +132,10 @@ impl Backups {
             bookmark,
             upload_record: wal_dir.join("unfinished-upload"),
             is_listed: false,
-            changes_interval: config.changes_interval,
+            config: config.clone(),
+            keys: load_keys(config)?,
+            keys_error: None,
+            cluster_id,
             member_id,
             started: Instant::now(),
             unready: None,
@@ -121,24 +145,28 @@ impl Backups {
         }))
     }
 
-    /// Starts the backup thread, which runs until the process exits.
+    /// Starts the backup thread, which runs until the process exits. `requests` is the runtime of a connection thread.
     pub(crate) fn spawn(
         mut self,
         member: MemberHandle,
+        requests: Handle,
         unready: PendingReadiness,
     ) -> io::Result<()> {
         self.unready = unready;
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()?;
-        background::spawn("backup", move || runtime.block_on(self.run(&member))).map(drop)
+        background::spawn("backup", move || {
+            runtime.block_on(self.run(&member, &requests))
+        })
+        .map(drop)
     }
 
-    async fn run(mut self, member: &MemberHandle) {
+    async fn run(mut self, member: &MemberHandle, requests: &Handle) {
         let mut retry_pause = RETRY_PAUSE;
         loop {
             let needed = member.needs_memory_of(&member.published().view);
-            let written = match select(pin!(self.write_due(member)), pin!(needed)).await {
+            let written = match select(pin!(self.write_due(member, requests)), pin!(needed)).await {
                 Either::Left((written, _)) => written,
                 Either::Right(_) => {
                     Err(anyhow!("the member needed the memory that the backup held"))
@@ -169,7 +197,7 @@ impl Backups {
     /// Drops the views of compactions meanwhile if the member needs their memory. The next backup is then a whole snapshot.
     async fn pause(&mut self, member: &MemberHandle, time: Duration) {
         let end = Instant::now() + time;
-        while self.changes_interval.is_some() && Instant::now() + pressure::INTERVAL < end {
+        while self.config.changes_interval.is_some() && Instant::now() + pressure::INTERVAL < end {
             let released_bytes_min = member.published().released_bytes_min;
             self.views.extend(self.compactions.try_iter());
             self.views
@@ -181,9 +209,10 @@ impl Backups {
     }
 
     /// Returns the pause until the next call.
-    async fn write_due(&mut self, member: &MemberHandle) -> Result<Duration> {
+    async fn write_due(&mut self, member: &MemberHandle, requests: &Handle) -> Result<Duration> {
         let mut views = std::mem::take(&mut self.views);
         views.extend(self.compactions.try_iter());
+        self.reload_keys();
         if !self.is_listed {
             self.read_folder().await?;
         }
@@ -194,17 +223,18 @@ impl Backups {
             self.read_folder().await?;
         }
         loop {
-            let member = MemberState {
+            let data = MemberState {
                 state: &state,
                 earlier_views: &views,
             };
-            match self.writer.plan(member, now) {
+            match self.writer.plan(data, now) {
                 Step::Idle => break,
                 Step::Wait => return Ok(WAIT_PAUSE),
                 Step::BeginSeries(reason) => self.begin_series(reason).await?,
                 Step::Write(plan) => {
                     let is_snapshot = plan.file.is_snapshot();
-                    self.write(*plan, &state, std::mem::take(&mut views), now)
+                    let stamp = self.stamp(member, requests, &plan).await?;
+                    self.write(*plan, stamp, &state, std::mem::take(&mut views), now)
                         .await?;
                     if is_snapshot {
                         self.remove_expired().await?;
@@ -214,7 +244,43 @@ impl Backups {
             }
         }
         let left = self.writer.time_to_snapshot(self.clocks());
-        Ok(self.changes_interval.unwrap_or(left).min(left))
+        Ok(self.config.changes_interval.unwrap_or(left).min(left))
+    }
+
+    /// A mistake in a file must neither end the backups nor their encryption. It counts as a failure, so that the alert fires.
+    fn reload_keys(&mut self) {
+        let loaded = load_keys(&self.config).map(|keys| self.keys = keys);
+        let error = loaded.err().map(|it| format!("{it:#}"));
+        metrics::BACKUP_FAILURES.inc_by(error.is_some().into());
+        if error.is_some() && error != self.keys_error {
+            tracing::error!(
+                error,
+                "cannot reload the keys for backups; using the previous ones until the file is fixed"
+            );
+        }
+        self.keys_error = error;
+        self.writer.set_keys(self.keys.fingerprint());
+    }
+
+    /// A cluster that commits nothing is still backed up, without stamps. A member that turns out to be cut off writes no
+    /// file, because that would be the last of its series if the member is replaced.
+    async fn stamp(
+        &mut self,
+        member: &MemberHandle,
+        requests: &Handle,
+        plan: &Plan,
+    ) -> Result<Option<Stamp>> {
+        let nonce = RandomState::new().hash_one(());
+        let request = plan.stamp_request(nonce);
+        if !member.published().cluster.supports(&request) {
+            return Ok(None);
+        }
+        let (handle, command) = (member.clone(), Command::new(request, Caller::Server));
+        let proposal = requests.spawn(async move { handle.propose(None, command).await });
+        if proposal.await.context("the member is stopping")?.is_err() {
+            self.current_state(member).await?;
+        }
+        Ok(plan.stamp(nonce, &member.published().cluster))
     }
 
     /// A stale state must neither count as a backup nor replace one.
@@ -276,6 +342,7 @@ impl Backups {
     async fn write(
         &mut self,
         plan: Plan,
+        stamp: Option<Stamp>,
         state: &StateView,
         views: Vec<View>,
         planned: Clocks,
@@ -287,11 +354,31 @@ impl Backups {
                 Selection::Changes(records, views)
             });
         let chunks = stream::spawn(state.clone(), selection, |_| None)?;
-        self.location
+        let recipients = self.keys.recipients.as_ref();
+        // Until the upgrade is complete, the earlier release must be able to restore what it could restore before.
+        let may_compress = state.cluster.version >= STAMPS_SINCE || recipients.is_some();
+        let encoder = Encoder::new(self.config.compresses && may_compress, recipients)?;
+        let (folder, name) = (names::of_series(plan.series), names::of_file(&plan.file));
+        let marker = |stored| {
+            let marker = Marker {
+                path: format!("{:x}/{:x}/{folder}{name}", self.cluster_id, self.member_id),
+                stored,
+                members: state.members.keys().map(|id| format!("{id:x}")).collect(),
+                stamp,
+                continues: match plan.file.is_snapshot() {
+                    true => state.cluster.stamps(),
+                    false => Vec::new(),
+                },
+            };
+            marker.encode(self.keys.hmac.as_ref())
+        };
+        let stored = self
+            .location
             .write(
-                &names::of_series(plan.series),
+                &folder,
                 &plan.file,
-                chunks,
+                (chunks, encoder),
+                marker,
                 &self.upload_record,
             )
             .await?;
@@ -300,6 +387,8 @@ impl Backups {
             tracing::info!(
                 url = self.url,
                 revision = state.kv.revision(),
+                bytes = stored.bytes,
+                encrypted = stored.encrypted,
                 "wrote a backup and checked it"
             );
         }

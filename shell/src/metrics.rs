@@ -223,7 +223,7 @@ metrics! {
     BACKUP_TIME: IntGauge = register_int_gauge!("metastore_backup_last_success_timestamp_seconds",
         "When the newest verified snapshot of this member's history was taken, or 0.");
     BACKUP_FAILURES: IntCounter = register_int_counter!("metastore_backup_failures_total",
-        "Attempts to write, check or remove a backup that failed.");
+        "Attempts to write, check or remove a backup, or to reload its keys, that failed.");
 
     // Other members.
     PEER_SENT: IntCounterVec = register_int_counter_vec!("etcd_network_peer_sent_bytes_total",

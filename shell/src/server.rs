@@ -74,8 +74,8 @@ use crate::access_log::AccessLog;
 use crate::admin::AdminState;
 use crate::admission::{Context, HeaderIds};
 use crate::auth::Authenticator;
-use crate::backup::Backups;
 use crate::backup::location::Location;
+use crate::backup::{self, Backups};
 use crate::cluster::bootstrap::Bootstrap;
 use crate::cluster::peer_urls::check_advertised;
 use crate::config::{ClusterState, Config, Side};
@@ -126,6 +126,9 @@ pub enum StartError {
     /// The backup location cannot be used.
     #[error("--backup-url: {0:#}")]
     Backup(anyhow::Error),
+    /// A file with keys for backups cannot be used.
+    #[error("{0:#}")]
+    BackupKeys(anyhow::Error),
     /// The directory of the flight recorder cannot be used.
     #[error("--flight-recorder: cannot record in {0}: {1}")]
     FlightRecorder(PathBuf, io::Error),
@@ -209,6 +212,7 @@ impl Server {
             config.security.peer_tls.auto_tls,
         ) = (false, false);
         load_keys(&config).map_err(StartError::Security)?;
+        check_backup_keys(&config)?;
         if let Some(backup) = &config.backup
             && backup.url.contains("://")
         {
@@ -242,6 +246,7 @@ impl Server {
         metrics::start(config);
         let (stop, stopped) = channel();
         let signals_end_at_once = threads::spawn_signals(stop.clone())?;
+        check_backup_keys(config)?;
         convert(config).map_err(|it| StartError::Data(format!("{it:#}")))?;
         let mut listeners = Listeners::open(config)?;
         let limits = connection_limits::raise_file_limit()?;
@@ -290,7 +295,9 @@ impl Server {
         let dispatcher = shared.into_dispatcher(config, &bootstrap, handle, peers.connectivity());
         let (clients, context) = (listeners.take_clients(config)?, &dispatcher.context);
         let connections = Connections::start(clients, limits, queues, &dispatcher, &options)?;
-        backups.map_or(Ok(()), |it| it.spawn(context.member.clone(), unready))?;
+        backups.map_or(Ok(()), |it| {
+            it.spawn(context.member.clone(), connections.runtime(), unready)
+        })?;
         signals_end_at_once.store(false, Ordering::Relaxed);
         Ok(Self {
             connections,
@@ -493,6 +500,11 @@ impl From<Stopped> for StartError {
             Stopped::Signal(_) => unreachable!("a signal ends the process until the member serves"),
         })
     }
+}
+
+fn check_backup_keys(config: &Config) -> Result<(), StartError> {
+    let keys = config.backup.as_ref().map(backup::load_keys).transpose();
+    keys.map(drop).map_err(StartError::BackupKeys)
 }
 
 fn open_backups(

@@ -3,7 +3,8 @@
 
 pub use crate::admin::status::is_working_voter;
 pub use crate::backup::location::Location;
-pub use crate::backup::names as backup_names;
+pub use crate::backup::marker::Marker;
+pub use crate::backup::{encoding as backup_encoding, keys as backup_keys, names as backup_names};
 pub use crate::cluster::ids::{ClusterIds, initial_ids};
 pub use crate::cluster::peer_urls::check_advertised;
 pub use crate::flight_recorder::ring::{FrameFile, Recording, Segment};

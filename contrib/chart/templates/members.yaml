@@ -7,3 +7,6 @@ data:
   members: {{ include "metastore.members" . | quote }}
   # For the next hook. While one pod is forced, the volumes of the others may still have the only data.
   replicas: {{ .Values.replicas | quote }}
+  {{- with .Values.backup.recipients }}
+  recipients: {{ join "\n" . | quote }}
+  {{- end }}

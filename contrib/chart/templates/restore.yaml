@@ -2,6 +2,10 @@
 {{- /* A job cannot be changed, so other values get another job. */}}
 {{- $hash := list .Values .Chart.Version | toJson | sha256sum | trunc 8 }}
 {{- if .Values.recovery.restore }}
+{{- $keys := dict }}
+{{- with .Values.recovery.identitySecret }}{{ $_ := set $keys "identity" . }}{{ end }}
+{{- with .Values.backup.hmacKeySecret }}{{ $_ := set $keys "hmac-key" . }}{{ end }}
+{{- if and .Values.backup.recipients (not $keys.identity) }}{{ fail "the backups are encrypted, so recovery.restore needs recovery.identitySecret" }}{{ end }}
 apiVersion: batch/v1
 kind: Job
 {{ include "metastore.metadata" (list . (print "-restore-" $hash)) }}
@@ -23,6 +27,9 @@ spec:
             - --name={{ $name }}-0
             - --data-dir=/data/metastore
             - --initial-advertise-peer-urls={{ include "metastore.scheme" . }}://{{ $name }}-0.{{ include "metastore.domain" . }}:2380
+            {{- range $key, $_ := $keys }}
+            - --{{ $key }}-file=/{{ $key }}/{{ $key }}
+            {{- end }}
             {{- range .Values.recovery.restoreArgs }}
             - {{ quote . }}
             {{- end }}
@@ -30,6 +37,14 @@ spec:
           envFrom: [{secretRef: {name: {{ quote . }}}}]
           {{- end }}
           resources: {{ toJson .Values.resources }}
-          volumeMounts: [{name: data, mountPath: /data}]
-      volumes: [{name: data, persistentVolumeClaim: {claimName: data-{{ $name }}-0}}]
+          volumeMounts:
+            - {name: data, mountPath: /data}
+            {{- range $key, $_ := $keys }}
+            - {name: {{ $key }}, mountPath: /{{ $key }}, readOnly: true}
+            {{- end }}
+      volumes:
+        - {name: data, persistentVolumeClaim: {claimName: data-{{ $name }}-0}}
+        {{- range $key, $secret := $keys }}
+        - {name: {{ $key }}, secret: {secretName: {{ quote $secret }}}}
+        {{- end }}
 {{- end }}

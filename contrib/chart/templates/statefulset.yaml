@@ -74,6 +74,15 @@ spec:
             - --backup-interval={{ .Values.backup.interval }}
             - --backup-changes-interval={{ .Values.backup.changesInterval }}
             - --backup-retention={{ int .Values.backup.retention }}
+            {{- if eq (.Values.backup.compression | default "") "none" }}
+            - --backup-compression=none
+            {{- end }}
+            {{- if .Values.backup.recipients }}
+            - --backup-recipients-file=/config/recipients
+            {{- end }}
+            {{- if .Values.backup.hmacKeySecret }}
+            - --backup-hmac-key-file=/hmac-key/hmac-key
+            {{- end }}
             {{- end }}
             {{- if .Values.recovery.bootstrapDespiteBackups }}
             - --bootstrap-despite-backups
@@ -116,11 +125,17 @@ spec:
           volumeMounts:
             - {name: data, mountPath: /data}
             - {name: config, mountPath: /config, readOnly: true}
+            {{- if .Values.backup.hmacKeySecret }}
+            - {name: hmac-key, mountPath: /hmac-key, readOnly: true}
+            {{- end }}
             {{- if $tls }}
             - {name: tls, mountPath: /tls, readOnly: true}
             {{- end }}
       volumes:
         - {name: config, configMap: {name: {{ $name }}}}
+        {{- with .Values.backup.hmacKeySecret }}
+        - {name: hmac-key, secret: {secretName: {{ quote . }}}}
+        {{- end }}
         {{- if $tls }}
         - {name: tls, secret: {secretName: {{ quote $tls }}}}
         {{- end }}

@@ -18,7 +18,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
 use crate::api::alarm::AlarmChange;
 use crate::api::auth::{AuthChange, AuthRequest, Caller, Credential, Login};
-use crate::api::history::Fork;
+use crate::api::history::{Fork, Stamp};
 use crate::api::lease::{LeaseExpiry, RemainingTimes};
 
 /// A request to the replicated state.
@@ -78,6 +78,9 @@ pub enum Request {
     /// Records which voters do not answer the leader.
     #[prost(message, tag = "19")]
     Absence(Absence),
+    /// Records that a member has taken the state for a backup.
+    #[prost(message, tag = "20")]
+    BackupStamp(Stamp),
 }
 
 impl Request {
@@ -100,7 +103,8 @@ impl Request {
             | Self::Alarm(_)
             | Self::NewHistory(_)
             | Self::CopyChecked(_)
-            | Self::Absence(_) => false,
+            | Self::Absence(_)
+            | Self::BackupStamp(_) => false,
         }
     }
 }
@@ -330,6 +334,7 @@ impl Command {
             17 => CutOver::decode(rest).map(Request::CutOver),
             18 => CopyChecked::decode(rest).map(Request::CopyChecked),
             19 => Absence::decode(rest).map(Request::Absence),
+            20 => Stamp::decode(rest).map(Request::BackupStamp),
             _ => return Err(CommandError::Unknown),
         };
         let request = request.map_err(CommandError::Malformed)?;
@@ -448,6 +453,7 @@ impl fmt::Display for Command {
             Request::CutOver(_) => "cut_over",
             Request::CopyChecked(_) => "copy_checked",
             Request::Absence(_) => "absence",
+            Request::BackupStamp(_) => "backup_stamp",
         })
     }
 }

@@ -111,3 +111,30 @@ pub(crate) struct Forks {
     #[prost(message, repeated, tag = "1")]
     pub(crate) all: Vec<Fork>,
 }
+
+/// The trace that a backup leaves in a history. A member proposes it after it has taken the state for the backup, so every
+/// state that has the stamp descends from that backup. Indexes, terms and history ids cannot show this, because a cluster
+/// that is rolled back uses them again.
+#[derive(Clone, Copy, PartialEq, Eq, prost::Message, Serialize, Deserialize)]
+pub struct Stamp {
+    /// The id of the backup's series.
+    #[prost(fixed64, tag = "1")]
+    pub series: u64,
+    /// The number of the backup in that series.
+    #[prost(uint64, tag = "2")]
+    pub number: u64,
+    /// A random number, because two copies of a data directory would go on with the same series and number.
+    #[prost(fixed64, tag = "3")]
+    pub nonce: u64,
+    /// The digest of the state to which the entry was applied. It is 0 in the entry. A member that has diverged from its
+    /// leader thus gets another stamp than its peers.
+    #[prost(fixed32, tag = "4")]
+    pub digest: u32,
+}
+
+/// The stamps that a state remembers, oldest first.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub(crate) struct Stamps {
+    #[prost(message, repeated, tag = "1")]
+    pub(crate) all: Vec<Stamp>,
+}

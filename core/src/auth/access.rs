@@ -182,6 +182,7 @@ impl<'a> Check<'a> {
             | Request::NewHistory(_)
             | Request::CopyChecked(_)
             | Request::Absence(_)
+            | Request::BackupStamp(_)
             | Request::LeaseExpire(_)
             | Request::LeaseRemaining(_)
             | Request::Login(_) => Ok(()),

@@ -17,6 +17,8 @@ pub struct Folder {
     pub series: Option<SeriesId>,
     /// The objects directly in the folder, in any order.
     pub objects: Vec<Object>,
+    /// Their total size in bytes.
+    pub bytes: u64,
 }
 
 /// The backups that one member wrote for one history.
@@ -30,14 +32,14 @@ pub struct Series {
     pub files: Vec<BackupFile>,
     /// The number of later files that are ignored because two processes wrote to the series.
     pub conflicting_files: usize,
-    /// The number of later files that are ignored because they have no marker.
+    /// The number of later files that are ignored because they have no marker, or nothing but a marker.
     pub unverified_files: usize,
     member: (String, String),
 }
 
 impl Series {
     /// The chains of the series: each is a snapshot followed by its incremental files.
-    pub fn chains(&self) -> impl Iterator<Item = &[BackupFile]> {
+    pub fn chains(&self) -> impl DoubleEndedIterator<Item = &[BackupFile]> {
         self.files.chunk_by(|_, next| !next.is_snapshot())
     }
 
@@ -227,7 +229,7 @@ impl Catalog {
 
 /// The number of backups in a folder that follow its newest verified one.
 fn count_after(objects: &[Object], newest: &BackupFile) -> usize {
-    let is_later = |it: &&Object| matches!(it, Object::Data(file) if file.number > newest.number);
+    let is_later = |it: &&Object| it.file().number > newest.number;
     objects.iter().filter(is_later).count()
 }
 

@@ -42,6 +42,7 @@ fn folder(member: &str, series: u64, history_id: u64, files: &str) -> Folder {
         member: member.into(),
         series: Some(SeriesId { random: series }),
         objects: objects.collect(),
+        bytes: 0,
     }
 }
 

@@ -4,9 +4,12 @@ use std::fmt;
 use std::time::Duration;
 
 use super::{BackupFile, Object, Position, SeriesId, digest_of, first_conflict, verified};
+use crate::api::command::Request;
+use crate::api::history::Stamp;
 use crate::etcd_snapshot::Contents;
 use crate::mvcc::{Record, View};
 use crate::state::StateView;
+use crate::state::cluster::ClusterState;
 
 /// The backup settings.
 #[derive(Clone, Copy, Debug)]
@@ -40,6 +43,12 @@ pub struct Bookmark {
     /// The newest file that was begun. After a crash it may be verified or not.
     #[prost(message, optional, tag = "3")]
     begun: Option<Mark>,
+    /// The keys of that file. See [`Writer::set_keys`].
+    #[prost(fixed64, tag = "4")]
+    keys: u64,
+    /// The number from which on all files have those keys.
+    #[prost(uint64, tag = "5")]
+    keys_since: u64,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
@@ -104,8 +113,8 @@ impl fmt::Display for NewSeries {
     }
 }
 
-/// The plan for one backup. The caller must, in this order, store the bookmark durably, write the file into the series'
-/// folder, read it back and check it, write its marker, and call [`Writer::confirm`]. After an error, call
+/// The plan for one backup. The caller must, in this order, propose its stamp, store the bookmark durably, write the file
+/// into the series' folder, read it back and check it, write its marker, and call [`Writer::confirm`]. After an error, call
 /// [`Writer::observe`].
 pub struct Plan {
     /// The bookmark that replaces the stored one.
@@ -116,6 +125,24 @@ pub struct Plan {
     pub file: BackupFile,
     /// The records of an incremental file. `None` for a snapshot.
     pub changes: Option<Vec<Record>>,
+}
+
+impl Plan {
+    /// The request that leaves the [`Stamp`] of this backup. `nonce` is a random number.
+    pub fn stamp_request(&self, nonce: u64) -> Request {
+        Request::BackupStamp(Stamp {
+            series: self.series.random,
+            number: self.file.number,
+            nonce,
+            digest: 0,
+        })
+    }
+
+    /// The stamp for the marker, if this member's own state `applied` has it. A backup without one is never pruned.
+    pub fn stamp(&self, nonce: u64, applied: &ClusterState) -> Option<Stamp> {
+        let mut stamps = applied.stamps().into_iter();
+        stamps.find(|it| (it.series, it.nonce) == (self.series.random, nonce))
+    }
 }
 
 /// The newest snapshot on the monotonic clock.
@@ -129,6 +156,7 @@ struct SnapshotTime {
 /// Plans the backups of one member during one run of its process.
 pub struct Writer {
     policy: Policy,
+    keys: u64,
     /// `None` if the member has no series that it may continue.
     bookmark: Option<Bookmark>,
     /// Why there is no bookmark.
@@ -148,6 +176,7 @@ impl Writer {
     pub fn new(policy: Policy, bookmark: Option<Bookmark>) -> Self {
         Self {
             policy,
+            keys: 0,
             bookmark,
             reason: NewSeries::NoBookmark,
             is_compared: false,
@@ -155,6 +184,12 @@ impl Writer {
             leftovers: Vec::new(),
             snapshot: None,
         }
+    }
+
+    /// Sets a fingerprint of the keys that protect the next files, or 0 if there are none. A change makes a snapshot due,
+    /// so that the newest state can be restored with the new keys alone.
+    pub fn set_keys(&mut self, fingerprint: u64) {
+        self.keys = fingerprint;
     }
 
     /// The series that the member continues.
@@ -214,6 +249,7 @@ impl Writer {
     fn leave_series(&mut self, reason: NewSeries) {
         *self = Self {
             reason,
+            keys: self.keys,
             ..Self::new(self.policy, None)
         };
     }
@@ -227,8 +263,10 @@ impl Writer {
 
     /// The time until the next snapshot is due.
     pub fn time_to_snapshot(&self, now: Clocks) -> Duration {
+        let same_keys = self.bookmark.filter(|it| it.keys == self.keys);
         let left_ms = self
             .snapshot
+            .filter(|snapshot| same_keys.is_some_and(|it| it.keys_since <= snapshot.number))
             .map_or(0, |it| it.next_due_ms.saturating_sub(now.monotonic_ms));
         Duration::from_millis(left_ms.try_into().unwrap_or(0))
     }
@@ -281,6 +319,9 @@ impl Writer {
             },
         };
         bookmark.begun = Mark::of(&file);
+        if bookmark.keys != self.keys {
+            (bookmark.keys, bookmark.keys_since) = (self.keys, file.number);
+        }
         self.bookmark = Some(bookmark);
         Step::Write(Box::new(Plan {
             bookmark,

@@ -29,6 +29,7 @@ pub(super) fn of(request: &Request, view: &View) -> u64 {
         | Request::NewHistory(_)
         | Request::CopyChecked(_)
         | Request::Absence(_)
+        | Request::BackupStamp(_)
         | Request::CutOver(_)
         | Request::Auth(_)
         | Request::Login(_)

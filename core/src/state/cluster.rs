@@ -21,7 +21,7 @@ use prost::Message;
 use super::quota::QUORUM_ROOM_SINCE;
 use crate::api::alarm::{Alarm, AlarmChange};
 use crate::api::command::{MemberAttributes, Request};
-use crate::api::history::{Fork, Forks};
+use crate::api::history::{Fork, Forks, Stamp, Stamps};
 
 /// The highest cluster version that this release supports.
 ///
@@ -33,7 +33,8 @@ use crate::api::history::{Fork, Forks};
 /// | 8 | unreleased | the limits from disks and memory are those of a quorum; a member in trouble drops out; limits on compared values and on users and roles |
 /// | 9 | unreleased | the files `identity` and `version` are in the folder `member` |
 /// | 10 | unreleased | memory is charged as it is taken, and tombstones have a reserve of their own |
-pub const VERSION: u32 = 10;
+/// | 11 | unreleased | backups are compressed, and leave stamps |
+pub const VERSION: u32 = 11;
 
 /// The cluster version of the oldest release whose data this release opens, and whose members it works with.
 pub const OLDEST_VERSION: u32 = 6;
@@ -43,6 +44,12 @@ pub const MEMBER_FOLDER_SINCE: u32 = 9;
 
 /// The first cluster version with the survey's entries, and with [`ClusterState::unchecked`].
 pub(crate) const SURVEY_SINCE: u32 = 7;
+
+/// The first cluster version with [`ClusterState::stamps`], and whose releases all restore compressed backups.
+pub const STAMPS_SINCE: u32 = 11;
+
+/// The number of stamps that are remembered: two each for the 256 series that were written last.
+const STAMPS_MAX: usize = 512;
 
 /// The number of forks that are remembered. A forgotten `--force-new-cluster` adds one at every start.
 const FORKS_MAX: usize = 16;
@@ -82,6 +89,9 @@ pub struct ClusterState {
     /// store had very long keys, and shrinks as they are compacted away.
     #[prost(uint64, tag = "9")]
     pub memory_credit_bytes: u64,
+    /// See [`ClusterState::stamps`]. They are encoded like the forks.
+    #[prost(bytes = "bytes", tag = "10")]
+    pub encoded_stamps: Bytes,
 }
 
 impl ClusterState {
@@ -99,6 +109,22 @@ impl ClusterState {
         }
         all.push(fork);
         self.encoded_forks = Forks { all }.encode_to_vec().into();
+    }
+
+    /// The stamps of the last backups of each series, oldest first.
+    pub fn stamps(&self) -> Vec<Stamp> {
+        Stamps::decode(&*self.encoded_stamps)
+            .unwrap_or_default()
+            .all
+    }
+
+    /// Records a stamp. Its backup may never be completed, so the stamp of the backup before it stays.
+    pub(super) fn add_stamp(&mut self, stamp: Stamp, digest: u32) {
+        let mut all = self.stamps();
+        all.retain(|it| it.series != stamp.series || it.number.abs_diff(stamp.number) == 1);
+        all.push(Stamp { digest, ..stamp });
+        all.drain(..all.len().saturating_sub(STAMPS_MAX));
+        self.encoded_stamps = Stamps { all }.encode_to_vec().into();
     }
 
     /// Records members that will copy their state from a leader.
@@ -130,6 +156,7 @@ impl ClusterState {
             }
             Request::NewHistory(_) | Request::CopyChecked(_) => SURVEY_SINCE,
             Request::Absence(_) => QUORUM_ROOM_SINCE,
+            Request::BackupStamp(_) => STAMPS_SINCE,
         };
         self.version >= needed
     }
@@ -279,6 +306,26 @@ mod tests {
             }
             assert_eq!(state.cluster.desired_list, expected);
         }
+    }
+
+    #[test]
+    fn retries_keep_the_stamp_of_the_last_backup_and_the_oldest_series_are_forgotten() {
+        let mut cluster = ClusterState::default();
+        let mut add = |series, number| {
+            cluster.add_stamp(
+                Stamp {
+                    series,
+                    number,
+                    ..Stamp::default()
+                },
+                0,
+            );
+            Vec::from_iter(cluster.stamps().iter().map(|it| (it.series, it.number)))
+        };
+        let [.., retried] = [1, 2, 3, 3, 3].map(|number| add(0, number));
+        assert_eq!(retried, [(0, 2), (0, 3)]);
+        (1..600).for_each(|series| drop(add(series, 1)));
+        assert_eq!(add(600, 1), Vec::from_iter((89..=600).map(|it| (it, 1))));
     }
 
     #[test]

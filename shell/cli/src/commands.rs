@@ -12,7 +12,9 @@ mod drain;
 mod enable_auth;
 mod export;
 mod health;
+mod list;
 mod migrate;
+mod prune;
 mod quota;
 mod replay;
 mod restore;
@@ -63,7 +65,8 @@ enum Snapshot {
     Export(export::Export),
     Restore(restore::Restore),
     Status(status::Status),
-    List(status::List),
+    List(list::List),
+    Prune(prune::Prune),
 }
 
 /// The clap definition of all commands. clap adds `help` to it.
@@ -102,6 +105,7 @@ pub(crate) fn run() -> Result<()> {
             Command::Snapshot(Snapshot::Restore(it)) => until_signal(it.run()).await,
             Command::Snapshot(Snapshot::Export(it)) => until_signal(it.run()).await,
             Command::Snapshot(Snapshot::List(it)) => until_signal(it.run()).await,
+            Command::Snapshot(Snapshot::Prune(it)) => it.run().await,
             Command::Snapshot(Snapshot::Status(it)) => it.run(),
             Command::Migrate(it) => it.run().await,
             Command::Check(it) => it.run(),

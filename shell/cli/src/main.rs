@@ -29,6 +29,7 @@ use metastore_server::config::{
 };
 use metastore_server::server::{Owner, Server, StartError, Stopped};
 use metastore_server::{logging, notify, signals};
+use nix::sys::signal::{SigSet, Signal};
 
 #[global_allocator]
 static ALLOCATOR: Allocator = Allocator;
@@ -109,6 +110,8 @@ fn check(config: &Config, warnings: &[String]) -> Result<()> {
 /// again for every handshake.
 fn start_log(config: &Config) -> Result<()> {
     let mut signals = signal_hook::iterator::Signals::new([signal_hook::consts::SIGHUP])?;
+    // A restart has blocked it.
+    SigSet::from(Signal::SIGHUP).thread_unblock()?;
     let (set_level, mut running) = (
         logging::init(&config.log).map_err(without_sources)?,
         config.clone(),

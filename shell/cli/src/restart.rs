@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use std::{env, io, panic, thread};
 
 use anyhow::{Context, Result};
+use nix::sys::signal::{SigSet, Signal};
 use nix::unistd::{AccessFlags, access, execve};
 
 /// Restarts with the environment variable `name` set to `value`.
@@ -30,19 +31,25 @@ pub(crate) fn with_variable(name: &str, value: &str) -> Result<Infallible> {
         }
         hook(info);
     }));
+    // A reload must not kill the new process before it has its handler.
+    SigSet::from(Signal::SIGHUP).thread_block()?;
     // In Rust 1.95, `CommandExt::exec` first restores the default action of SIGPIPE. A thread that then writes to a closed
     // connection kills the process.
     let Err(error) = execve(&c_string(program.clone().into()), &arguments, &variables);
     Err(io::Error::from(error)).with_context(|| program.display().to_string())
 }
 
-/// The file of this process. If an upgrade has replaced it, the name of the process is looked up.
+/// The file of this process. If an upgrade has replaced it, the name of the process is looked up. Linux can even
+/// run a file that is deleted.
 fn find_program() -> Result<PathBuf> {
     let name = env::args_os().next().unwrap_or_default();
     env::current_exe()
         .ok()
         .filter(|it| it.exists())
         .or_else(|| look_up(&name, env::var_os("PATH")))
+        .into_iter()
+        .chain(["/proc/self/exe".into()])
+        .find(|it| it.exists())
         .with_context(|| format!("PATH has no executable file {name:?}"))
 }
 

@@ -3,7 +3,9 @@
 mod compression;
 pub(crate) mod conversion;
 pub(crate) mod file;
+pub(crate) mod keys;
 pub(crate) mod progress;
+pub(crate) mod scratch;
 mod sort;
 
 /// Creates an unnamed file with mode 600. `tempfile::tempfile_in` would leave the mode to the umask.

@@ -6,22 +6,23 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use chrono::{DateTime, Utc};
-use futures_util::TryStreamExt;
-use metastore_core::backup::{BackupFile, Catalog, Object};
+use futures_util::{StreamExt, TryStreamExt, stream};
+use metastore_core::backup::{BackupFile, Catalog, Folder, Object};
 use metastore_disk::directories;
 use metastore_disk::files::{FILE_MODE, Files, RealFiles};
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
-use object_store::{GetResultPayload, ObjectStore, ObjectStoreExt, PutPayload};
+use object_store::{GetResultPayload, ObjectStore, ObjectStoreExt};
 
+use super::encoding::{self, Encoder, Pieces, Stored, StoredHash};
+use super::marker::Marker;
 use super::names;
 use super::s3::{self, Bucket, Uploader, flatten};
 use crate::snapshot::stream::Chunks;
-use crate::snapshot::stream::HashCheck;
 
-const READ_BYTES: usize = 1 << 20;
+const READ_BYTES: usize = 128 << 10;
 
 /// Ends the name of a file in a directory while it is written. `object_store` never lists such a file.
 const UNFINISHED: &str = "#1";
@@ -81,19 +82,23 @@ impl Location {
     }
 
     /// Lists the backups in all folders.
-    pub async fn catalog(&self) -> Result<Catalog> {
-        Ok(Catalog::new(&names::folders(&self.paths().await?)))
+    pub async fn folders(&self) -> Result<Vec<Folder>> {
+        Ok(names::folders(&self.paths().await?))
     }
 
     /// Whether there is any backup, even one that only an earlier release can restore.
     pub(crate) async fn has_backups(&self) -> Result<bool> {
         let paths = self.paths().await?;
         let catalog = Catalog::new(&names::folders(&paths));
-        Ok(!catalog.series().is_empty() || paths.iter().any(|it| names::is_too_old(it)))
+        Ok(!catalog.series().is_empty() || paths.iter().any(|it| names::is_too_old(&it.0)))
     }
 
-    async fn paths(&self) -> Result<Vec<String>> {
-        let paths = self.store.list(None).map_ok(|it| it.location.to_string());
+    /// All files, with their sizes.
+    async fn paths(&self) -> Result<Vec<(String, u64)>> {
+        let paths = self
+            .store
+            .list(None)
+            .map_ok(|it| (it.location.to_string(), it.size));
         paths.try_collect().await.map_err(flatten)
     }
 
@@ -129,76 +134,106 @@ impl Location {
         }
     }
 
-    /// Writes a backup and reads it back. If its hash is correct, writes the marker that says it was verified.
+    /// Writes a backup and reads it back. If it is intact, writes the marker that `marker` makes, and reads that back too.
     /// `upload_record` is a local file for the [`Uploader`].
     pub(super) async fn write(
         &self,
         folder: &str,
         file: &BackupFile,
-        chunks: Chunks,
+        (chunks, encoder): (Chunks, Encoder),
+        marker: impl FnOnce(Stored) -> Vec<u8>,
         upload_record: &std::path::Path,
-    ) -> Result<()> {
-        let data = Object::Data(*file);
-        self.put(&path(folder, &data)?, Some(chunks), upload_record)
+    ) -> Result<Stored> {
+        let (data, mut stored) = (Object::Data(*file), Stored::default());
+        let pieces = encoding::pieces(chunks, encoder, &mut stored);
+        self.put(&path(folder, &data)?, pieces, upload_record)
             .await?;
-        let mut check = HashCheck::default();
-        let read = self.read(folder, file, |piece| {
-            check.push(piece);
+        let mut hash = StoredHash::default();
+        let read = self.read(folder, &data, |piece, _| {
+            hash.push(piece);
             Ok(())
         });
-        if let Err(error) = read.await.and_then(|()| check.finish()) {
+        if let Err(error) = read.await.and_then(|()| hash.check(&stored)) {
             // This only frees the space. Without a marker the file does not count.
             let _ = self.remove(folder, &data).await;
             return Err(error.context(format!("cannot read {} back", names::of_file(file))));
         }
-        self.put(&path(folder, &Object::Marker(*file))?, None, upload_record)
-            .await
+        let (object, bytes) = (Object::Marker(*file), marker(stored.clone()));
+        let mut piece = Some(bytes.clone());
+        self.put(
+            &path(folder, &object)?,
+            async || Ok(piece.take()),
+            upload_record,
+        )
+        .await?;
+        if self.read_marker(folder, file).await? != bytes {
+            let damaged = format!(
+                "{} was stored with other contents",
+                names::of_object(&object)
+            );
+            self.remove(folder, &object)
+                .await
+                .context(damaged.clone())?;
+            bail!(damaged);
+        }
+        Ok(stored)
     }
 
-    /// Writes a file, which appears whole or not at all. Without chunks it is empty.
-    async fn put(
-        &self,
-        path: &Path,
-        chunks: Option<Chunks>,
-        upload_record: &std::path::Path,
-    ) -> Result<()> {
-        match (&self.storage, chunks) {
-            (Storage::Directory(directory), chunks) => {
+    /// Writes a file, which appears whole or not at all.
+    async fn put(&self, path: &Path, pieces: impl Pieces, record: &std::path::Path) -> Result<()> {
+        match &self.storage {
+            Storage::Directory(directory) => {
                 let path = directory.join(path.as_ref());
-                let written = write_file(&path, chunks).await;
+                let written = write_file(&path, pieces).await;
+                if written.is_err() {
+                    // This only frees the space.
+                    let _ = prepare_folder(&path.with_file_name(""));
+                }
                 written.with_context(|| format!("cannot write {}", path.display()))
             }
-            (Storage::Bucket(bucket), Some(chunks)) => {
-                let record = upload_record;
-                Uploader { bucket, record }.upload(path, chunks).await
-            }
-            (Storage::Bucket(bucket), None) => bucket
-                .put(path, PutPayload::new())
-                .await
-                .map(drop)
-                .map_err(flatten),
+            Storage::Bucket(bucket) => Uploader { bucket, record }.upload(path, pieces).await,
         }
     }
 
+    /// Returns the bytes for [`Marker::decode`].
+    pub async fn read_marker(&self, folder: &str, file: &BackupFile) -> Result<Vec<u8>> {
+        let mut bytes = Vec::new();
+        let collect = |piece: &[u8], _| {
+            bytes.extend_from_slice(piece);
+            ensure!(
+                bytes.len() <= Marker::BYTES_MAX,
+                "its .verified file is too large"
+            );
+            Ok(())
+        };
+        self.read(folder, &Object::Marker(*file), collect).await?;
+        Ok(bytes)
+    }
+
     /// Reads a file with a single request. Some servers answer a request for a range in ways that `object_store` refuses,
-    /// such as `rclone serve s3` 1.73 with status 200.
+    /// such as `rclone serve s3` 1.73 with status 200. `visit` gets each piece, and the size of the file in bytes.
     pub async fn read(
         &self,
         folder: &str,
-        file: &BackupFile,
-        mut visit: impl FnMut(&[u8]) -> io::Result<()>,
+        object: &Object,
+        mut visit: impl FnMut(&[u8], u64) -> Result<()>,
     ) -> Result<()> {
-        let path = path(folder, &Object::Data(*file))?;
-        match self.store.get(&path).await.map_err(flatten)?.payload {
+        let found = self
+            .store
+            .get(&path(folder, object)?)
+            .await
+            .map_err(flatten)?;
+        let size = found.meta.size;
+        match found.payload {
             GetResultPayload::File(mut file, _) => {
                 let mut buffer = vec![0; READ_BYTES];
                 while let count @ 1.. = file.read(&mut buffer)? {
-                    visit(&buffer[..count])?;
+                    visit(&buffer[..count], size)?;
                 }
             }
             GetResultPayload::Stream(mut pieces) => {
                 while let Some(piece) = pieces.try_next().await.map_err(flatten)? {
-                    visit(&piece)?;
+                    visit(&piece, size)?;
                 }
             }
         }
@@ -209,10 +244,30 @@ impl Location {
         let path = path(folder, object)?;
         self.store.delete(&path).await.map_err(flatten)
     }
+
+    /// Deletes the batches of a series one after the other. Its local folder and that of its member go too if they are empty.
+    pub async fn remove_series(&self, folder: &str, batches: &[Vec<Object>]) -> Result<()> {
+        self.prepare(folder)?;
+        for batch in batches {
+            let paths: Result<Vec<_>> = batch.iter().map(|it| path(folder, it)).collect();
+            let mut deleted = self
+                .store
+                .delete_stream(stream::iter(paths?).map(Ok).boxed());
+            while deleted.try_next().await.map_err(flatten)?.is_some() {}
+        }
+        if let Storage::Directory(directory) = &self.storage {
+            let _ = directory
+                .join(folder)
+                .ancestors()
+                .take(2)
+                .try_for_each(fs::remove_dir);
+        }
+        Ok(())
+    }
 }
 
 /// It blocks. The thread of backups has no other task.
-async fn write_file(path: &std::path::Path, mut chunks: Option<Chunks>) -> io::Result<()> {
+async fn write_file(path: &std::path::Path, mut pieces: impl Pieces) -> Result<()> {
     let mut unfinished = path.as_os_str().to_owned();
     unfinished.push(UNFINISHED);
     let mut file = OpenOptions::new()
@@ -220,14 +275,12 @@ async fn write_file(path: &std::path::Path, mut chunks: Option<Chunks>) -> io::R
         .create_new(true)
         .mode(FILE_MODE)
         .open(&unfinished)?;
-    while let Some(chunks) = &mut chunks
-        && let Some(chunk) = chunks.recv().await
-    {
-        file.write_all(&chunk?.bytes)?;
+    while let Some(piece) = pieces().await? {
+        file.write_all(&piece)?;
     }
     file.sync_all()?;
     fs::rename(unfinished, path)?;
-    RealFiles.sync_dir(&path.with_file_name(""))
+    Ok(RealFiles.sync_dir(&path.with_file_name(""))?)
 }
 
 fn objects(listed: &[object_store::ObjectMeta]) -> Vec<Object> {
@@ -283,7 +336,8 @@ mod tests {
             .write(
                 "",
                 names::parse_object(name).unwrap().file(),
-                chunks,
+                (chunks, Encoder::default()),
+                |_| Vec::new(),
                 "unused".as_ref(),
             )
             .await

@@ -7,6 +7,9 @@
 //! ```
 //!
 //! `SERIES` is a random number. Release 0.2.0 may have added a hyphen and more.
+//!
+//! A compressed or encrypted file has the same name as a plain one. Release 0.2.0 skips names that it does not know, and
+//! would silently restore an older state. This way it fails.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +18,9 @@ use metastore_core::backup::{BackupFile, Folder, Object, Position, SeriesId};
 use metastore_core::etcd_snapshot::Contents;
 
 const TIME_FORMAT: &str = "%Y%m%dT%H%M%S%.3fZ";
-const MARKER: &str = ".verified";
+
+/// The end of the name of a marker.
+pub const MARKER: &str = ".verified";
 
 /// The time in the file's name.
 pub fn time(file: &BackupFile) -> DateTime<Utc> {
@@ -93,17 +98,19 @@ fn parse_series(name: &str) -> Option<SeriesId> {
     Some(SeriesId { random })
 }
 
-/// Groups the paths of a listing by folder. The listing may start at any level, so the upper folder names may be
-/// missing.
-pub(super) fn folders(paths: &[String]) -> Vec<Folder> {
-    let mut folders = BTreeMap::<_, Vec<Object>>::new();
-    for path in paths {
+/// Groups the paths and sizes of a listing by folder. The listing may start at any level, so the upper folder names may
+/// be missing.
+pub(super) fn folders(listing: &[(String, u64)]) -> Vec<Folder> {
+    let mut folders = BTreeMap::<_, (Vec<Object>, u64)>::new();
+    for (path, size) in listing {
         let (folder, name) = path.split_at(path.rfind('/').map_or(0, |at| at + 1));
         if let Some(object) = parse_object(name) {
-            folders.entry(folder).or_default().push(object);
+            let (objects, bytes) = folders.entry(folder).or_default();
+            objects.push(object);
+            *bytes = bytes.saturating_add(*size);
         }
     }
-    let folder = |(path, objects): (&str, _)| {
+    let folder = |(path, (objects, bytes)): (&str, _)| {
         let mut names = path.split_terminator('/').rev();
         let series = names.next().and_then(parse_series);
         Folder {
@@ -112,6 +119,7 @@ pub(super) fn folders(paths: &[String]) -> Vec<Folder> {
             member: names.next().unwrap_or_default().into(),
             cluster: names.collect::<Vec<_>>().join("/"),
             objects,
+            bytes,
         }
     };
     folders.into_iter().map(folder).collect()
@@ -142,7 +150,7 @@ mod tests {
     fn a_series_is_recognized_at_every_level() {
         for (above, cluster, member) in [("", "", ""), ("m/", "", "m"), ("c/m/", "c", "m")] {
             for series in ["00000000000000ff", "00000000000000ff-after-5-0000000a"] {
-                let [folder] = &folders(&[format!("{above}{series}/{CHANGES}")])[..] else {
+                let [folder] = &folders(&[(format!("{above}{series}/{CHANGES}"), 0)])[..] else {
                     panic!("not one folder");
                 };
                 assert_eq!((&*folder.cluster, &*folder.member), (cluster, member));

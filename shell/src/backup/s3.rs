@@ -14,8 +14,8 @@ use object_store::path::Path;
 use object_store::prefix::PrefixStore;
 use object_store::{ClientConfigKey, ClientOptions, ObjectStoreExt, PutPayloadMut, RetryConfig};
 
+use super::encoding::Pieces;
 use crate::config::{self, TlsConfig};
-use crate::snapshot::stream::Chunks;
 use crate::tls;
 
 /// The least that S3 allows. Its 10,000 parts are then 48 GiB.
@@ -43,6 +43,14 @@ pub(super) fn open(path: &str) -> Result<Bucket> {
         tracing::warn!(
             "AWS {NO_PROFILES}; set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or give this machine a role"
         );
+    }
+    // object_store 0.14.2 ignores these without a word.
+    for name in ["AWS_SSE_KMS_KEY_ID", "AWS_SSE_CUSTOMER_KEY_BASE64"] {
+        if variable(name).is_some() && variable("AWS_SERVER_SIDE_ENCRYPTION").is_none() {
+            tracing::warn!(
+                "{name} has no effect; set AWS_SERVER_SIDE_ENCRYPTION to aws:kms or sse-c"
+            );
+        }
     }
     let retry = RetryConfig {
         retry_timeout: RETRY_TIMEOUT,
@@ -125,9 +133,9 @@ pub(super) struct Uploader<'a> {
 
 impl Uploader<'_> {
     /// Uploads a file, which appears whole or not at all.
-    pub(super) async fn upload(&self, path: &Path, mut chunks: Chunks) -> Result<()> {
+    pub(super) async fn upload(&self, path: &Path, mut pieces: impl Pieces) -> Result<()> {
         self.abort_unfinished().await?;
-        let mut part = next_part(&mut chunks).await?;
+        let mut part = next_part(&mut pieces).await?;
         if part.content_length() < PART_BYTES {
             return self
                 .bucket
@@ -142,7 +150,7 @@ impl Uploader<'_> {
         let mut parts = Vec::new();
         while !part.is_empty() {
             let sending = self.bucket.put_part(path, &id, parts.len(), part.freeze());
-            let (sent, next) = tokio::join!(sending, next_part(&mut chunks));
+            let (sent, next) = tokio::join!(sending, next_part(&mut pieces));
             part = next?;
             parts.push(sent.map_err(flatten)?);
         }
@@ -186,13 +194,13 @@ impl Uploader<'_> {
     }
 }
 
-/// Collects chunks until they fill a part, or end.
-async fn next_part(chunks: &mut Chunks) -> io::Result<PutPayloadMut> {
+/// Collects pieces until they fill a part, or end.
+async fn next_part(pieces: &mut impl Pieces) -> Result<PutPayloadMut> {
     let mut part = PutPayloadMut::new();
     while part.content_length() < PART_BYTES
-        && let Some(chunk) = chunks.recv().await
+        && let Some(piece) = pieces().await?
     {
-        part.push(chunk?.bytes.into());
+        part.push(piece.into());
     }
     Ok(part)
 }

@@ -1,11 +1,15 @@
 //! Reads the backup flags.
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 use super::ConfigError;
 use super::value::FlagValues;
 
 const INTERVAL_MIN: Duration = Duration::from_millis(100);
+
+/// An empty value of these flags is an error, so that an unset variable in a script cannot turn the protection off.
+pub(super) const KEY_FILES: [&str; 2] = ["backup-recipients-file", "backup-hmac-key-file"];
 
 /// The settings of scheduled backups.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -18,6 +22,12 @@ pub struct BackupConfig {
     pub changes_interval: Option<Duration>,
     /// The number of snapshots that are kept. Not 0.
     pub retention: u32,
+    /// Whether files are compressed with zstd.
+    pub compresses: bool,
+    /// The file with the public keys of age. `None` means that backups are not encrypted.
+    pub recipients_file: Option<PathBuf>,
+    /// The file with the secret that authenticates backups.
+    pub hmac_key_file: Option<PathBuf>,
 }
 
 pub(super) fn read(settings: &FlagValues) -> Result<Option<BackupConfig>, ConfigError> {
@@ -27,8 +37,10 @@ pub(super) fn read(settings: &FlagValues) -> Result<Option<BackupConfig>, Config
             "backup-interval",
             "backup-changes-interval",
             "backup-retention",
+            "backup-compression",
         ]
         .into_iter()
+        .chain(KEY_FILES)
         .find(|it| settings.is_given(it));
         return given.map_or(Ok(None), |flag| {
             Err(ConfigError::Needs {
@@ -59,6 +71,12 @@ pub(super) fn read(settings: &FlagValues) -> Result<Option<BackupConfig>, Config
         )),
         interval => Ok(interval),
     };
+    let key_file = |flag| match settings.path(flag) {
+        None if settings.is_given(flag) => {
+            Err(settings.invalid(flag, String::new(), "expected the path of a file".into()))
+        }
+        path => Ok(path),
+    };
     let has_changes = !settings.duration("backup-changes-interval").is_zero();
     Ok(Some(BackupConfig {
         url,
@@ -67,5 +85,8 @@ pub(super) fn read(settings: &FlagValues) -> Result<Option<BackupConfig>, Config
             .then(|| interval("backup-changes-interval"))
             .transpose()?,
         retention: settings.unsigned_32("backup-retention"),
+        compresses: settings.text("backup-compression") == "zstd",
+        recipients_file: key_file("backup-recipients-file")?,
+        hmac_key_file: key_file("backup-hmac-key-file")?,
     }))
 }

@@ -285,6 +285,9 @@ pub const SECTIONS: &[(&str, &[Flag])] = &[
         flag("backup-interval", Duration, "1h", Supported, "Interval between full snapshots. Not in etcd."),
         flag("backup-retention", Integer(1, u32::MAX as i64), "24", Supported, "Number of snapshots to keep, each with the changes that follow it. Not in etcd."),
         flag("backup-changes-interval", Duration, "0s", Supported, "Interval at which the changes between snapshots are backed up; 0 disables that. Not in etcd."),
+        flag("backup-compression", Choice(&["zstd", "none"]), "zstd", Supported, "Compression of backups: zstd or none. Not in etcd."),
+        flag("backup-recipients-file", Text, "", Supported, "Encrypt backups to the age public keys in this file, one on each line. Changes take effect without a restart. Not in etcd."),
+        flag("backup-hmac-key-file", Text, "", Supported, "Authenticate backups with the first secret in this file. Changes take effect without a restart. Not in etcd."),
     ]),
     ("Monitoring", &[
         flag("logger", Choice(&["zap"]), "zap", Supported, "The logging style. Only zap is supported."),

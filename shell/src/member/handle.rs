@@ -92,7 +92,8 @@ impl MemberCall {
     }
 }
 
-/// The member as the connection threads see it. Cloning it copies pointers.
+/// The member as the connection threads see it. Cloning it copies pointers. Only those threads may make requests,
+/// because responses are routed to them.
 ///
 /// The argument `call` of its methods is the client's call that a request is made for, or `None` if the server itself
 /// asks. The call's budgets stay charged until the member has answered, and its deadline limits the wait.

@@ -7,7 +7,7 @@ use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use futures_util::{FutureExt, future};
-use tokio::runtime::{Builder, Runtime};
+use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
 use tokio::time::Instant;
 
@@ -65,7 +65,7 @@ impl ThreadQueues {
 
 /// The running threads.
 pub(super) struct Connections {
-    threads: Vec<JoinHandle<()>>,
+    threads: Vec<(JoinHandle<()>, Handle)>,
     stop: watch::Sender<bool>,
     clients: Clients,
 }
@@ -122,12 +122,17 @@ impl Connections {
         })
     }
 
+    /// The runtime of the first thread, on which other threads can make requests to the member.
+    pub(super) fn runtime(&self) -> Handle {
+        self.threads.last().expect("there is a thread").1.clone()
+    }
+
     /// Stops accepting, lets the calls in flight end, and waits for the threads.
     pub(super) fn stop(self) {
         self.clients.stop();
         // An error means that the threads have ended already.
         let _ = self.stop.send(true);
-        for thread in self.threads {
+        for (thread, _) in self.threads {
             if thread.join().is_err() {
                 tracing::error!("a connection thread panicked");
             }
@@ -163,14 +168,16 @@ struct Accepting {
 }
 
 impl ConnectionThread {
-    fn spawn(self, accepting: Option<Accepting>) -> io::Result<JoinHandle<()>> {
+    fn spawn(self, accepting: Option<Accepting>) -> io::Result<(JoinHandle<()>, Handle)> {
         let runtime = Builder::new_current_thread()
             .enable_all()
             .global_queue_interval(TASKS_PER_WAKEUP)
             .build()?;
+        let handle = runtime.handle().clone();
         thread::Builder::new()
             .name(format!("conn-{}", self.index))
             .spawn(move || self.run(&runtime, accepting))
+            .map(|thread| (thread, handle))
     }
 
     fn run(mut self, runtime: &Runtime, accepting: Option<Accepting>) {

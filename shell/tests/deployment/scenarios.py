@@ -36,7 +36,10 @@ def validate_chart():
     for kind in ["ServiceMonitor", "PrometheusRule"]:
         define_resource("monitoring.coreos.com", kind)
     everything = "tls.issuerRef.name=ca,monitoring.enabled=true,monitoring.labels.a=b,antiAffinity.required=true,networkPolicy=true"
-    for values in ["replicas=1,auth.rootPasswordSecret=root", "recovery.forceNewClusterFrom=0", "recovery.restore=true,backup.url=s3://b/p", everything]:
+    restore = "recovery.restore=true,backup.url=s3://b/p"
+    keys = f"{restore},backup.recipients={{age1{'q' * 58}}},backup.hmacKeySecret=hmac,backup.compression=none"
+    assert "needs recovery.identitySecret" in error_of(lambda: run("helm", "template", CHART, f"--set={keys}"))
+    for values in ["replicas=1,auth.rootPasswordSecret=root", "recovery.forceNewClusterFrom=0", restore, f"{keys},recovery.identitySecret=age", everything]:
         objects = run("helm", "template", "other", CHART, f"--set={values}")
         eventually(lambda: run("kubectl", "create", "--dry-run=server", "--warnings-as-errors", "-f-", input=objects), 20)
     assert "replica" in error_of(lambda: run("helm", "template", CHART, "--set=replica=3"))

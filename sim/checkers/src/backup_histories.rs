@@ -101,6 +101,21 @@ impl BackupHistories {
         })
     }
 
+    /// Records that a whole folder was deleted, because the folder `successor` is said to continue it.
+    ///
+    /// # Errors
+    /// Fails unless the newest snapshot there descends from every deleted file.
+    pub fn pruned(&mut self, folder: &str, successor: &str) -> Result<(), Failure> {
+        let deleted = self.folders.remove(folder).unwrap_or_default();
+        let snapshot = self.files(successor).rfind(|(it, _)| it.is_snapshot());
+        deleted.iter().try_for_each(|(file, truth)| {
+            check(
+                snapshot.is_some_and(|(_, it)| it.lineage.starts_with(&truth.lineage)),
+                || format!("{file:?} is pruned, but {successor} does not descend from it"),
+            )
+        })
+    }
+
     fn snapshots(&self, folder: &str) -> usize {
         self.files(folder)
             .filter(|(it, _)| it.is_snapshot())

@@ -174,6 +174,7 @@ impl Model {
                 self.cluster.absent.retain(|id| !self.removed.contains(id));
                 CommandResponse::MemberAnnounced
             }
+            Request::BackupStamp(_) => unreachable!("only the forked backups have this entry"),
             Request::CutOver(_) => unreachable!("only the target of a migration has this entry"),
             Request::NewHistory(_) => unreachable!("only a forced new cluster has this entry"),
         })

@@ -88,7 +88,7 @@ const VERBS: &[Verb] = &[
     verb("tidy", "", "check the project's conventions, and run the tests of `cargo x` itself", verbs::tidy),
     verb("etcd", "", "build etcd, etcdctl and etcdutl in target/ for the comparison tests, and print their paths", verbs::etcd),
     verb("releases", "[release…]", "run the differential test and the conversions against etcd 3.5 and 3.6", verbs::releases),
-    verb("s3", "", "install rclone in target/ as the S3 server for the backup tests", verbs::s3),
+    verb("s3", "", "install age, zstd and the S3 server rclone in target/ for the backup tests", verbs::s3),
     verb("h2spec", "", "build the HTTP/2 conformance suite in target/", verbs::h2spec),
     verb("prometheus", "", "install Prometheus in target/ for the metrics tests", verbs::prometheus),
     verb("package", "[--dev] [kind…]", "package a static binary in target/dist; the kinds are archive, deb, image and wheel", verbs::package),

@@ -233,6 +233,8 @@ pub(crate) fn prometheus(arguments: &[String]) -> Outcome {
 
 pub(crate) fn s3(arguments: &[String]) -> Outcome {
     none(arguments)?;
+    conda_tool("age", "1.3")?;
+    conda_tool("zstd", "1.5")?;
     conda_tool("rclone", "1.73")
 }
 
@@ -241,7 +243,7 @@ fn conda_tool(name: &str, version: &str) -> Outcome {
     let script = format!(
         r#"to=$PWD/target/{name}
         if [ -x "$to/bin/{name}" ]; then :
-        elif found=$(command -v {name}); then mkdir -p "$to/bin" && ln -sf "$found" "$to/bin/"
+        elif found=$(command -v {name}); then mkdir -p "$to/bin" && ln -sf "$found"* "$to/bin/"
         else micromamba create --quiet --yes --prefix "$to" --channel conda-forge {name}={version}
         fi"#
     );

@@ -1,37 +1,56 @@
 //! Reads the backups that members have written, and explains to the operator why none of them can be selected.
 
+use std::env;
+use std::fs::File;
 use std::io::Write;
 use std::path::Path;
+use std::time::Instant;
 
 use anyhow::{Context, Result, anyhow, ensure};
 use chrono::TimeDelta;
-use metastore_core::backup::{BackupFile, Catalog, RecoveryPoint, SelectError, Selected};
-use metastore_server::tooling::{Location, backup_names as names};
+use metastore_core::backup::{
+    BackupFile, Catalog, Folder, Object, RecoveryPoint, SelectError, Selected,
+};
+use metastore_core::etcd_snapshot::Imported;
+use metastore_server::tooling::backup_encoding::StoredHash;
+use metastore_server::tooling::{Location, Marker, backup_names as names};
 
-use crate::snapshot::conversion::Conversion;
+use crate::snapshot::conversion::{Conversion, Options};
 use crate::snapshot::file::SnapshotFile;
-use crate::snapshot::temporary_file;
+use crate::snapshot::keys::{RestoreKeys, is_encrypted};
+use crate::snapshot::progress::{LOG_INTERVAL, Progress};
+use crate::snapshot::scratch::Scratch;
 
 /// A larger difference between the time in the name of a file and the time it was stored suggests a wrong clock.
 const UPLOAD_TIME_MAX: TimeDelta = TimeDelta::minutes(15);
 
 /// A location with at least one backup.
 pub(super) struct BackupSource {
-    location: Location,
+    url: String,
+    keys: RestoreKeys,
+    pub(super) location: Location,
+    pub(super) folders: Vec<Folder>,
     pub(super) catalog: Catalog,
 }
 
 impl BackupSource {
-    pub(super) async fn open(url: &str) -> Result<Self> {
+    pub(super) async fn open(url: &str, keys: RestoreKeys) -> Result<Self> {
         let location = Location::open(url)?;
-        let catalog = location.catalog().await?;
+        let folders = location.folders().await?;
+        let catalog = Catalog::new(&folders);
         ensure!(
             !catalog.series().is_empty(),
             "this is not a folder with backups; a backup is used only if its .verified file is next to it, \
              and those from before release 0.2.0 need that release. If it is a data directory or its folder `member`, \
              give it to `metastore snapshot export` first"
         );
-        Ok(Self { location, catalog })
+        Ok(Self {
+            url: url.into(),
+            keys,
+            location,
+            folders,
+            catalog,
+        })
     }
 
     /// See [`Catalog::select`].
@@ -46,7 +65,10 @@ impl BackupSource {
         let copies = "two copies of a data directory wrote them";
         for (count, reason) in [
             (series.conflicting_files, copies),
-            (series.unverified_files, "they have no .verified file"),
+            (
+                series.unverified_files,
+                "they are missing, or have no .verified file",
+            ),
         ] {
             if count > 0 {
                 say!("note: the last {count} files of this series are skipped, because {reason}");
@@ -152,22 +174,122 @@ impl BackupSource {
         let other = others
             .rfind(|it| it.name != series.name && self.catalog.has_one_history())
             .map_or(String::new(), |it| format!("--series {} or ", it.name));
-        for file in files {
-            let mut copy = temporary_file(folder)?;
-            self.location
-                .read(&series.path, file, |piece| copy.write_all(piece))
-                .await?;
+        let (mut origin, mut encrypted, mut with_hmac) = (None, 0, 0);
+        let mut reported = Instant::now();
+        for (file, count) in files.iter().zip(1..) {
             let time = names::time(file);
             let advice =
                 format!("cannot use the backup of {time:?} (try {other}an earlier --to-time)");
+            let download = self.download(&series.path, file, folder).await;
+            let Download {
+                copy,
+                marker,
+                has_hmac,
+            } = download.context(name(file)).context(advice.clone())?;
+            if let Some(written_in) = marker.as_ref().map(Marker::folder) {
+                ensure!(
+                    origin.get_or_insert_with(|| written_in.to_owned()) == written_in,
+                    "{} is from another series than the files before it",
+                    name(file)
+                );
+            }
+            encrypted += usize::from(is_encrypted(&copy));
+            with_hmac += usize::from(has_hmac);
             conversion
-                .add(&SnapshotFile::new(copy, name(file))?)
+                .add(&SnapshotFile::decode(copy, name(file), folder, &self.keys)?)
                 .context(advice.clone())?;
             ensure!(
                 conversion.files().revision() == file.position.revision,
                 "{advice}: an earlier file is missing"
             );
+            if reported.elapsed() > LOG_INTERVAL {
+                say!("read {count} of {} files", files.len());
+                reported = Instant::now();
+            }
+        }
+        if (1..files.len()).contains(&encrypted) {
+            say!(
+                "note: only {encrypted} of these {} files are encrypted",
+                files.len()
+            );
+        }
+        match origin.filter(|_| self.keys.hmac.is_some()) {
+            Some(origin) => say!("the files are authentic, and were written in {origin}"),
+            None if with_hmac > 0 => {
+                say!("note: the HMACs of these files were not checked; --hmac-key-file does that")
+            }
+            None => {}
         }
         Ok(())
     }
+
+    /// Does all that a restore of these files does, in TMPDIR, and discards the output.
+    pub(super) async fn verify(&self, selected: Selected<'_>) -> Result<Imported> {
+        let mut conversion = Conversion::new(&env::temp_dir(), Options::default())?;
+        self.read(selected, &mut conversion, &env::temp_dir())
+            .await?;
+        conversion.check()
+    }
+
+    /// Reads and checks the marker of a file in the folder `series`. It is `None` for release 0.2.0.
+    pub(super) async fn marker(&self, series: &str, file: &BackupFile) -> Result<Option<Marker>> {
+        self.check_marker(
+            &self.location.read_marker(series, file).await?,
+            series,
+            file,
+        )
+    }
+
+    fn check_marker(
+        &self,
+        bytes: &[u8],
+        series: &str,
+        file: &BackupFile,
+    ) -> Result<Option<Marker>> {
+        let marker = Marker::decode(bytes, self.keys.hmac.as_ref())?;
+        match (&marker, &self.keys.hmac, names::of_file(file)) {
+            (Some(marker), Some(_), name) => {
+                marker.check_path(&self.url, &format!("{series}{name}"))?
+            }
+            // Without a key this only finds mistakes, and to rename a folder is none.
+            (Some(marker), None, name) => marker.check_path("", &name)?,
+            (None, ..) => {}
+        }
+        Ok(marker)
+    }
+
+    async fn download(&self, series: &str, file: &BackupFile, folder: &Path) -> Result<Download> {
+        let (mut copy, mut hash) = (Scratch::new(folder)?, StoredHash::default());
+        let (object, mut progress) = (Object::Data(*file), None);
+        let data = self.location.read(series, &object, |piece, size| {
+            progress
+                .get_or_insert_with(|| Progress::new("downloading", size))
+                .add(piece.len())?;
+            hash.push(piece);
+            Ok(copy.write_all(piece)?)
+        });
+        let marker = async {
+            let bytes = self.location.read_marker(series, file).await?;
+            Ok((
+                self.check_marker(&bytes, series, file)?,
+                Marker::has_hmac(&bytes),
+            ))
+        };
+        let ((marker, has_hmac), ()) = tokio::try_join!(marker, data)?;
+        marker
+            .as_ref()
+            .map_or(Ok(()), |it| hash.check(&it.stored))?;
+        Ok(Download {
+            copy: copy.finish()?,
+            marker,
+            has_hmac,
+        })
+    }
+}
+
+/// A stored file that agrees with its marker.
+struct Download {
+    copy: File,
+    marker: Option<Marker>,
+    has_hmac: bool,
 }

@@ -193,9 +193,13 @@ impl Migrate {
         cut_over::check_no_alarm(&sides.source).await?;
         let (name, goes_on) = (self.snapshot.display(), self.snapshot.exists());
         if !goes_on {
-            save::save(&sides.source, &self.snapshot, true).await?;
+            save::save(&sides.source, &self.snapshot, true, Default::default()).await?;
         }
-        let file = SnapshotFile::open(&self.snapshot, &save::folder_of(&self.snapshot)?)?;
+        let file = SnapshotFile::open(
+            &self.snapshot,
+            &save::folder_of(&self.snapshot)?,
+            &Default::default(),
+        )?;
         let beginning = Beginning::read(&file).context(name.to_string())?;
         let action = if goes_on { "resuming from" } else { "saved" };
         say!("{action} {name} at revision {}", beginning.revision);

@@ -26,6 +26,7 @@ use tempfile::NamedTempFile;
 use super::backups::BackupSource;
 use crate::snapshot::conversion::{Conversion, Options, check_memory, while_syncing};
 use crate::snapshot::file::SnapshotFile;
+use crate::snapshot::keys::KeyFlags;
 
 const DEFAULT_TOKEN: &str = "etcd-cluster";
 
@@ -33,7 +34,7 @@ const DEFAULT_TOKEN: &str = "etcd-cluster";
 ///
 /// The result is a member of a new cluster. Restore every member from the same file, with the same --initial-cluster
 /// and the same new --initial-cluster-token. The disk of --data-dir needs free space of twice the size of the snapshot,
-/// or three times when restoring from backups.
+/// or three times its unpacked size when restoring from backups, or from a compressed or encrypted file.
 #[derive(clap::Args)]
 pub(super) struct Restore {
     /// A snapshot, member/snap/db of a stopped etcd, or a --backup-url
@@ -74,6 +75,8 @@ pub(super) struct Restore {
     /// Use only this series of backups. If there are several histories, the command lists the choices
     #[arg(long, value_name = "NAME")]
     series: Option<String>,
+    #[command(flatten)]
+    keys: KeyFlags,
     /// These flags tune bbolt in etcdutl. They are accepted and ignored.
     #[arg(long = "initial-memory-map-size", alias = "timeout", hide = true)]
     _ignored: Option<String>,
@@ -96,6 +99,7 @@ impl Restore {
             to_revision: self.to_revision,
             bump_revision,
         };
+        let keys = self.keys.load()?;
         let destination = Destination::new(self.config()?)?;
         let mut conversion = Conversion::new(&destination.folder, options)?;
         let (source, path) = (&self.source, Path::new(&self.source));
@@ -105,7 +109,7 @@ impl Restore {
         );
         if source.contains("://") || path.is_dir() {
             let read = async {
-                let backups = BackupSource::open(source).await?;
+                let backups = BackupSource::open(source, keys).await?;
                 let selected = backups.select(self.point(), self.series.as_deref()).await?;
                 backups
                     .read(selected, &mut conversion, &destination.folder)
@@ -118,7 +122,7 @@ impl Restore {
                 "--to-time needs a folder of backups, because a snapshot has no times"
             );
             ensure!(self.series.is_none(), "--series needs a folder of backups");
-            let file = SnapshotFile::open(path, &destination.folder)?;
+            let file = SnapshotFile::open(path, &destination.folder, &keys)?;
             conversion.add(&file)?;
             let file_name = source.rsplit('/').next();
             if file_name.and_then(names::parse_object).is_some() {

@@ -1,5 +1,6 @@
 //! Converts a snapshot file and the change files that follow it into a checkpoint.
 
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, Seek, Write};
 use std::path::Path;
@@ -10,7 +11,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use metastore_core::api::lease::TTL_SECONDS_MAX;
 use metastore_core::conversion::Replay;
-use metastore_core::etcd_snapshot::{FileChain, Import, REVISION_MAX, ReadAt};
+use metastore_core::etcd_snapshot::{FileChain, Import, Imported, REVISION_MAX, ReadAt};
 use metastore_core::mvcc::Record;
 
 use super::file::SnapshotFile;
@@ -113,6 +114,12 @@ impl Conversion {
         let mut import = Import::new(output, metadata, missing_lease_seconds)?;
         self.sorter.merge(|record| import.push(record))?;
         Ok(import)
+    }
+
+    /// Runs the remaining steps of a restore and discards the output.
+    pub(crate) fn check(self) -> Result<Imported> {
+        let import = self.import(io::empty())?;
+        Ok(import.finish(&BTreeMap::from([(1, Vec::new())]))?)
     }
 
     fn read(&mut self, file: &SnapshotFile, mut observe: impl FnMut(&Record)) -> io::Result<()> {

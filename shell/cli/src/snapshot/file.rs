@@ -10,6 +10,7 @@ use metastore_core::etcd_snapshot::ReadAt;
 use metastore_server::tooling::{HASH_BYTES, snapshot_stream::HashCheck};
 
 use super::compression;
+use super::keys::RestoreKeys;
 
 const READ_BYTES: usize = 256 << 10;
 /// Every page size is a multiple of this. So the length of a file says whether it has a hash.
@@ -23,8 +24,8 @@ pub(crate) struct SnapshotFile {
 }
 
 impl SnapshotFile {
-    /// Opens a file. A compressed one is unpacked into a temporary file in `folder`.
-    pub(crate) fn open(path: &Path, folder: &Path) -> Result<Self> {
+    /// Opens a file. See [`SnapshotFile::decode`] for `folder`.
+    pub(crate) fn open(path: &Path, folder: &Path, keys: &RestoreKeys) -> Result<Self> {
         let name = path.display().to_string();
         let cannot_open = || format!("cannot open {name}");
         ensure!(
@@ -41,10 +42,21 @@ impl SnapshotFile {
             !matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock)),
             "{name} is in use; stop its etcd, or take a snapshot with `metastore snapshot save`"
         );
-        Self::new(
-            compression::unpack(file, folder).context(name.clone())?,
-            name,
-        )
+        let file = keys.authenticate(file, path, folder);
+        Self::decode(file.context(name.clone())?, name, folder, keys)
+    }
+
+    /// Takes a file as it was stored. An encrypted or compressed one is unpacked into a temporary file in `folder`.
+    pub(crate) fn decode(
+        file: File,
+        name: String,
+        folder: &Path,
+        keys: &RestoreKeys,
+    ) -> Result<Self> {
+        let plain = keys
+            .decrypt(file, folder)
+            .and_then(|it| compression::unpack(it, folder));
+        Self::new(plain.context(name.clone())?, name)
     }
 
     pub(crate) fn new(file: File, name: String) -> Result<Self> {

@@ -1,16 +1,17 @@
 //! Shows the progress of a command, and lets a signal interrupt it.
 
-use std::io;
+use std::fs::File;
+use std::io::{self, BufRead, BufReader, Read, Write};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
-use indicatif::{ProgressBar, ProgressStyle};
+use indicatif::{BinaryBytes, ProgressBar, ProgressStyle};
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::flag;
 
 const DRAW_BYTES: usize = 1 << 20;
-const LOG_INTERVAL: Duration = Duration::from_secs(2);
+pub(crate) const LOG_INTERVAL: Duration = Duration::from_secs(2);
 
 static INTERRUPTED: LazyLock<Arc<AtomicBool>> = LazyLock::new(Arc::default);
 
@@ -31,7 +32,8 @@ pub(crate) fn check_signals() -> io::Result<()> {
     }
 }
 
-/// A progress bar. It is drawn on stderr if that is a terminal, and removed when it is dropped. A server also logs it.
+/// A progress bar. It is drawn on stderr if that is a terminal, and removed when it is dropped. Elsewhere it is a line
+/// every two seconds, which a server logs.
 pub(crate) struct Progress {
     bar: ProgressBar,
     undrawn: usize,
@@ -51,20 +53,41 @@ impl Progress {
         }
     }
 
+    /// Shows how much of a file has been read.
+    pub(super) fn reader(action: &'static str, file: File) -> io::Result<impl BufRead> {
+        let progress = Self::new(action, file.metadata()?.len());
+        Ok(BufReader::with_capacity(128 << 10, Reader(file, progress)))
+    }
+
+    fn log(&self) {
+        let (step, bytes) = (self.bar.message(), self.bar.position());
+        let total_bytes = self.bar.length().unwrap_or(bytes);
+        if tracing::dispatcher::has_been_set() {
+            tracing::info!(step, bytes, total_bytes, "converting");
+        } else if self.bar.is_hidden() {
+            let [done, all] = [bytes, total_bytes].map(BinaryBytes);
+            let _ = writeln!(io::stderr(), "{step}: {done} of {all}");
+        }
+    }
+
     pub(crate) fn add(&mut self, bytes: usize) -> io::Result<()> {
         self.undrawn += bytes;
         if self.undrawn >= DRAW_BYTES {
             self.bar.inc(std::mem::take(&mut self.undrawn) as u64);
             if self.bar.elapsed() >= self.log_at {
                 self.log_at = self.bar.elapsed() + LOG_INTERVAL;
-                tracing::info!(
-                    step = self.bar.message(),
-                    bytes = self.bar.position(),
-                    total_bytes = self.bar.length(),
-                    "converting"
-                );
+                self.log();
             }
         }
         check_signals()
+    }
+}
+
+struct Reader(File, Progress);
+
+impl Read for Reader {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let count = self.0.read(buffer)?;
+        self.1.add(count).map(|()| count)
     }
 }

@@ -15,6 +15,7 @@ from .guide import Guide
 from .release import Writer, evict, in_any_pod, members, node_of, replicas, revision, settle, upgrade, wait_for_log
 
 SECURE = "Install with TLS, authentication and backups"
+ENCRYPT = "Encrypt the backups"
 SCALE = "Scale and roll back"
 RECOVER = "Recover from the loss of a majority"
 RANDOM_ROUNDS = int(os.environ.get("METASTORE_TEST_ROUNDS", 10))
@@ -166,6 +167,10 @@ def install_securely(guide):
     guide.run("Change the root password", PASSWORD="second")
     writer = root_writer("second")
     writer.expect("the password was changed")
+    run("age-keygen", "-o", guide.folder / "identity.txt")
+    (guide.folder / "hmac.key").write_text(os.urandom(32).hex())
+    guide.run(ENCRYPT)
+    wait_for_log(0, '"encrypted":true')
     assert "cannot be changed" in error_of(lambda: upgrade("tls.issuerRef.name=self-signed"))
     assert "another ca.crt" in error_of(lambda: upgrade("tls.secretName=metastore-root"))
     for name, secret in [("metastore-ca", "metastore-ca"), ("metastore", "metastore-tls")]:
@@ -219,6 +224,7 @@ def recover(guide, earlier):
 
     lose_volumes(range(3))
     wait_for_log(0, "recovery.restore")
+    guide.run(ENCRYPT, 1)
     assert "metastore-restore" in error_of(lambda: guide.run(RECOVER, 1))
     series = re.findall(r"--series (\w{16})", run("kubectl", "logs", "-l", "job-name", "--tail=-1"))
     guide.run(RECOVER, 2, SERIES=series[-1])

@@ -111,6 +111,37 @@ fn the_commands_of_the_pages_on_migration_and_backups_work() {
     }
 }
 
+#[test]
+#[ignore = "needs etcd's tools, `cargo x s3` and openssl"]
+fn etcd_serves_an_encrypted_backup_that_age_and_zstd_have_unpacked() {
+    let etcd = "kill $member; wait; etcd --data-dir for-etcd $here 2>etcd.log &\netcdctl --dial-timeout 30s --command-timeout 30s get greeting | grep hello";
+    run_script(&commands("docs/operating/backup-keys.md"), etcd);
+}
+
+/// The old site of the guide for a second site, with backups in S3. It is lost after one write.
+const OLD_SITE: &str = r#"
+age-keygen -o identity.txt; age-keygen -y identity.txt >recipients.txt; openssl rand -hex 32 >hmac.key
+export AWS_ENDPOINT=http://127.0.0.1:3379 AWS_ACCESS_KEY_ID=backups AWS_SECRET_ACCESS_KEY=password
+OLD_URL=s3://bucket/site-a NEW_URL=s3://bucket/site-b
+mkdir -p s3/bucket; rclone serve s3 s3 --auth-key backups,password --addr 127.0.0.1:3379 &
+metastore --listen-client-urls http://127.0.0.1:2379 --advertise-client-urls http://127.0.0.1:2379 --listen-peer-urls http://127.0.0.1:2380 \
+    --backup-url $OLD_URL --backup-changes-interval 1s --backup-recipients-file recipients.txt --backup-hmac-key-file hmac.key 2>old.log &
+etcdctl --endpoints 127.0.0.1:2379 put greeting hello
+until metastore snapshot list $OLD_URL | grep 'to 2 '; do sleep 0.2; done
+kill -9 $!
+"#;
+
+#[test]
+#[ignore = "needs etcdctl, `cargo x s3` and openssl"]
+fn the_second_site_of_the_guide_has_the_data_at_a_higher_revision() {
+    let check =
+        "etcdctl get greeting | grep hello; etcdctl get greeting -w fields | grep 1000000002";
+    run_script(
+        &(OLD_SITE.to_owned() + &commands("docs/operating/second-site.md")),
+        check,
+    );
+}
+
 /// The `sh` and `console` blocks of a page as one script, without those that call cargo.
 fn commands(page: &str) -> String {
     let text = fs::read_to_string(at_root(page)).unwrap();
@@ -154,6 +185,9 @@ fn run_script(script: &str, more: &str) {
     let log = fs::File::create(folder.path().join("log")).unwrap();
     let [ours, theirs] =
         [program_under_test(), etcdctl()].map(|it| it.with_file_name("").display().to_string());
+    let tools = ["age", "zstd", "rclone"]
+        .map(|it| at_root(&format!("target/{it}/bin")).display().to_string())
+        .join(":");
     let mut shell = Command::new("timeout");
     shell.args([
         "170",
@@ -164,7 +198,7 @@ fn run_script(script: &str, more: &str) {
     shell
         .env(
             "PATH",
-            format!("{ours}:{theirs}:{}", env::var("PATH").unwrap()),
+            format!("{ours}:{theirs}:{tools}:{}", env::var("PATH").unwrap()),
         )
         .current_dir(folder.path());
     shell

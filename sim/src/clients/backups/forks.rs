@@ -2,7 +2,10 @@
 //! runs separately with its own clock.
 //!
 //! Its data directory is copied, rolled back, wiped and forced into a new cluster, and its clock jumps by a year. The
-//! bucket damages uploads and may forbid deletes, and the process can die between any two requests.
+//! bucket damages uploads and may forbid deletes, and the process can die between any two requests. Its keys change, and
+//! it is replaced by other members, whose backups are pruned.
+
+mod pruning;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -13,6 +16,7 @@ use metastore_checkers::backups;
 use metastore_checkers::revision_history::RevisionHistory;
 use metastore_core::api::auth::{AuthChange, AuthRequest, Caller};
 use metastore_core::api::command::{Command, Request};
+use metastore_core::api::history::Stamp;
 use metastore_core::backup::{
     BackupFile, Bookmark, Catalog, Clocks, Folder, MemberState, NewSeries, Object, Plan, Policy,
     RecoveryPoint, SelectError, SeriesId, Step, Writer,
@@ -35,9 +39,19 @@ const START_MS: i64 = 50 * YEAR_MS;
 /// What a copy of the data directory has.
 #[derive(Clone)]
 struct Directory {
+    member: u64,
     state: StateView,
     bookmark: Option<Bookmark>,
     lineage: Lineage,
+}
+
+/// What a file and its marker have.
+struct Upload {
+    state: StateView,
+    /// `None` for a snapshot.
+    changes: Option<Vec<Record>>,
+    stamp: Option<Stamp>,
+    keys: u64,
 }
 
 struct Drill<'a> {
@@ -52,8 +66,11 @@ struct Drill<'a> {
     now_ms: i64,
     clock_error_ms: i64,
     bucket: BTreeMap<SeriesId, BTreeSet<Object>>,
-    /// The state of each upload, and its records if it has only changes.
-    uploads: BTreeMap<BackupFile, (StateView, Option<Vec<Record>>)>,
+    /// The member of each series.
+    owners: BTreeMap<SeriesId, u64>,
+    uploads: BTreeMap<BackupFile, Upload>,
+    /// The fingerprint of the present keys.
+    keys: u64,
     checker: BackupHistories,
 }
 
@@ -76,6 +93,7 @@ pub(super) fn run(cluster: &Cluster, mut state: StateView, rng: &mut Rng) -> Res
         forbids_deletes: rng.permille(300),
         rng,
         directory: Directory {
+            member: 0,
             state,
             bookmark: None,
             lineage: vec!["the cluster".into()],
@@ -86,6 +104,8 @@ pub(super) fn run(cluster: &Cluster, mut state: StateView, rng: &mut Rng) -> Res
         clock_error_ms: 0,
         bucket: BTreeMap::new(),
         uploads: BTreeMap::new(),
+        owners: BTreeMap::new(),
+        keys: 0,
         checker: BackupHistories::default(),
     };
     for _ in 0..STEPS {
@@ -95,10 +115,13 @@ pub(super) fn run(cluster: &Cluster, mut state: StateView, rng: &mut Rng) -> Res
             1 | 2 => drill.restart(),
             3 => drill.copies.push(drill.directory.clone()),
             4 if forks => drill.fork(),
+            5 if forks => drill.replace_member(),
+            6 => drill.keys = drill.rng.between(0, 2),
             _ => drill.change(),
         }
         if drill.rng.permille(600) {
             drill.back_up()?;
+            drill.prune()?;
             drill.check_restores()?;
         }
     }
@@ -157,7 +180,9 @@ impl Drill<'_> {
         cluster.history_id = self.rng.next_u64() | 1;
         match self.rng.index(4) {
             0 => {
+                cluster.encoded_stamps.clear();
                 self.directory = Directory {
+                    member: self.directory.member,
                     lineage: vec![format!("wiped {}", cluster.history_id)],
                     state: StateView {
                         cluster,
@@ -212,6 +237,7 @@ impl Drill<'_> {
             state: &state,
             earlier_views: &[],
         };
+        self.writer.set_keys(self.keys);
         let is_complete = loop {
             match self.writer.plan(member, self.clocks()) {
                 Step::Idle => break true,
@@ -229,12 +255,15 @@ impl Drill<'_> {
                     self.writer.begin_series(self.rng.next_u64());
                 }
                 Step::Write(plan) => {
-                    if !self.write(*plan)? {
+                    if !self.write(*plan, state.clone())? {
                         break false;
                     }
                 }
             }
         };
+        if is_complete {
+            self.check_keys()?;
+        }
         let (folder, now) = (self.writer.series().map(path), self.clocks());
         let reported = self.writer.snapshot_time_ms(now).map(|it| now.wall_ms - it);
         for age_ms in reported
@@ -249,8 +278,10 @@ impl Drill<'_> {
     }
 
     /// Performs a plan as the server does. Returns whether all of it succeeded.
-    fn write(&mut self, plan: Plan) -> Result<bool, Failure> {
+    fn write(&mut self, plan: Plan, state: StateView) -> Result<bool, Failure> {
         let Plan { series, file, .. } = plan;
+        let stamp = self.stamp(&plan);
+        self.owners.insert(series, self.directory.member);
         self.directory.bookmark = Some(plan.bookmark);
         if self.crashes() {
             return Ok(false);
@@ -259,8 +290,15 @@ impl Drill<'_> {
             .entry(series)
             .or_default()
             .insert(Object::Data(file));
-        self.uploads
-            .insert(file, (self.directory.state.clone(), plan.changes));
+        self.uploads.insert(
+            file,
+            Upload {
+                state,
+                changes: plan.changes,
+                stamp,
+                keys: self.keys,
+            },
+        );
         if self.crashes() {
             return Ok(false);
         }
@@ -345,21 +383,60 @@ impl Drill<'_> {
         .try_for_each(|point| self.checker.check_restores(&catalog, point))
     }
 
-    /// The files of the last series give the state that the last of them was taken of.
-    fn check_contents(&self) -> Result<(), Failure> {
+    /// The chains of the series that the member continues.
+    fn chains(&self) -> Vec<Vec<&Upload>> {
         let (catalog, folder) = (self.catalog(), self.writer.series().map(path));
-        let mut all = catalog.series().iter();
-        let series = all.find(|it| Some(&it.path) == folder.as_ref());
-        let Some(chain) = series.and_then(|it| it.chains().last()) else {
-            return Ok(());
-        };
-        let files = chain.iter().map(|file| match &self.uploads[file] {
-            (state, None) => bytes_of(Export::snapshot(state, LeaseTime::Remaining)),
-            (state, Some(records)) => bytes_of(Export::changes(state, records)),
+        let own = catalog
+            .series()
+            .iter()
+            .filter(|it| Some(&it.path) == folder.as_ref());
+        let chains = own.flat_map(|it| it.chains());
+        chains
+            .map(|chain| chain.iter().map(|it| &self.uploads[it]).collect())
+            .collect()
+    }
+
+    fn check_keys(&self) -> Result<(), Failure> {
+        match self
+            .chains()
+            .pop()
+            .into_iter()
+            .flatten()
+            .all(|it| it.keys == self.keys)
+        {
+            true => Ok(()),
+            false => Err(Failure::new(
+                "backup-histories",
+                "nothing is due, but the newest backup needs earlier keys",
+            )),
+        }
+    }
+
+    /// Restores the last chain, and the last one with several keys.
+    fn check_contents(&self) -> Result<(), Failure> {
+        let chains = self.chains();
+        let mixed = chains
+            .iter()
+            .rfind(|all| all.iter().any(|it| it.keys != all[0].keys));
+        self.cluster
+            .sometimes
+            .saw_if(mixed.is_some(), Situation::RestoredMixedKeys);
+        chains
+            .last()
+            .into_iter()
+            .chain(mixed)
+            .try_for_each(|it| Self::check_chain(it))
+    }
+
+    /// The files of a chain give the state that the last of them was taken of.
+    fn check_chain(chain: &[&Upload]) -> Result<(), Failure> {
+        let files = chain.iter().map(|it| match &it.changes {
+            None => bytes_of(Export::snapshot(&it.state, LeaseTime::Remaining)),
+            Some(records) => bytes_of(Export::changes(&it.state, records)),
         });
         let (restored, _) = restore(&files.collect::<Vec<_>>(), None, |_| ())
             .map_err(|error| Failure::new("backups", format!("a restore fails: {error}")))?;
-        let (taken, _) = &self.uploads[&chain[chain.len() - 1]];
+        let taken = &chain[chain.len() - 1].state;
         backups::check(&restored.state, taken, &RevisionHistory::default())
     }
 }

@@ -188,7 +188,7 @@ async fn has_auth(client: &Client, known: &StoredAuth) -> Result<bool> {
 async fn metadata(client: &Client, folder: &Path) -> Result<Metadata> {
     let file = crate::snapshot::temporary_file(folder)?;
     client.header().await?;
-    save::download(client, &file, false).await?;
+    save::download(client, &file, false, Default::default()).await?;
     Ok(Database::open(&SnapshotFile::new(file, String::new())?, Contents::Snapshot)?.1)
 }
 

@@ -66,7 +66,7 @@ impl LocalMember {
 
     pub(super) async fn start(&mut self, snapshot: &Path) -> Result<()> {
         if let Some(destination) = self.destination.take() {
-            let file = SnapshotFile::open(snapshot, &destination.folder)?;
+            let file = SnapshotFile::open(snapshot, &destination.folder, &Default::default())?;
             let restore = move || {
                 let mut conversion = Conversion::new(&destination.folder, Options::default())?;
                 conversion.add(&file)?;

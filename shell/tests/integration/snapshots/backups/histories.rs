@@ -2,54 +2,6 @@
 
 use super::*;
 
-/// A member with `--backup-url b` and these flags, not yet started.
-fn member(folder: &Folder, flags: &[&str]) -> ServerProcess {
-    let url = format!("--backup-url={}", folder.path("b").display());
-    ServerProcess::metastore(&[&[url.as_str()], flags].concat())
-}
-
-/// The paths of the files in `b` whose names match, sorted.
-async fn files(folder: &Folder, pattern: &str) -> Vec<String> {
-    let arguments = format!("b -ignore_readdir_race -type f -name {pattern}");
-    let found = folder.run("find".as_ref(), &arguments).await;
-    let mut paths: Vec<_> = found.lines().map(String::from).collect();
-    paths.sort();
-    paths
-}
-
-/// Waits until the member has completed this many more snapshots.
-async fn wait_for_snapshots(folder: &Folder, count: usize) {
-    // The next backup is begun when the one before it is verified and the expired ones are deleted.
-    let mut seen = BTreeSet::from_iter(files(folder, "*.db").await);
-    let wanted = seen.len() + count + 1;
-    eventually("more backups", async || {
-        seen.extend(files(folder, "*.db").await);
-        (seen.len() >= wanted)
-            .then_some(())
-            .ok_or(format!("{seen:?}"))
-    })
-    .await;
-}
-
-async fn put_and_back_up(folder: &Folder, server: &ServerProcess, key: &str) {
-    fill(server, key, 1, 1, 0).await;
-    wait_for_backup(
-        folder.command(&program_under_test(), "snapshot list b"),
-        server,
-    )
-    .await;
-}
-
-/// The output of a restore into a new directory.
-async fn restore(folder: &Folder, arguments: &str) -> String {
-    let target = tempfile::tempdir().unwrap();
-    let command = format!(
-        "snapshot restore b {arguments} --data-dir {}",
-        target.path().display()
-    );
-    folder.metastore(&command).await
-}
-
 /// Expects a restore to ask, and follows each of its suggestions. Returns what they restore, sorted.
 async fn choices(folder: &Folder) -> Vec<String> {
     let asked = run_to_exit(&mut folder.command(&program_under_test(), "snapshot restore b"));

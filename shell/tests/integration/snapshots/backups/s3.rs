@@ -3,9 +3,10 @@
 use std::io::{self, Read};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::process::Child;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::{Arc, Mutex};
 
+use super::encryption::{KEYS_A, make_keys};
 use super::*;
 
 const KEYS: &str = "AWS_ACCESS_KEY_ID=backups AWS_SECRET_ACCESS_KEY=password";
@@ -54,11 +55,12 @@ async fn metastore_with(folder: &Folder, name: &str, variables: &str) -> std::pa
 }
 
 /// Starts a member whose first backup needs three parts.
-async fn large_member(program: &Path) -> ServerProcess {
+async fn large_member(folder: &Folder, program: &Path) -> ServerProcess {
     let mut server = started(program, &[]);
     fill(&server, "large", 12, 1 << 20, 0).await;
     server.stop();
-    server.set_extra_flags(&[URL, CHANGES]);
+    let [recipients, hmac] = &make_keys(folder, "a");
+    server.set_extra_flags(&[URL, CHANGES, "--backup-compression=none", recipients, hmac]);
     server.start();
     server
 }
@@ -82,7 +84,7 @@ async fn a_backup_goes_to_s3_in_parts_and_comes_back() {
     );
     let metastore = metastore_with(&folder, "metastore", &variables).await;
 
-    let server = large_member(&metastore).await;
+    let server = large_member(&folder, &metastore).await;
     wait_for_metric(&server, "metastore_backup_last_success").await;
     fill(&server, "small", 10, 1, 0).await;
     wait_for_backup(
@@ -93,7 +95,7 @@ async fn a_backup_goes_to_s3_in_parts_and_comes_back() {
     let restored = folder
         .restore(
             &metastore,
-            "s3://bucket/a/prefix",
+            &format!("s3://bucket/a/prefix {KEYS_A}"),
             ServerProcess::metastore(&[]),
         )
         .await;
@@ -112,18 +114,18 @@ async fn a_backup_goes_to_s3_in_parts_and_comes_back() {
     );
 }
 
-/// Forwards connections until `budget` bytes have been sent to the server, and from then on closes them.
-fn failing_proxy(to: SocketAddr, budget: Arc<AtomicI64>) -> SocketAddr {
+/// Forwards connections, and closes one if `passes` refuses the bytes that its client has sent.
+fn proxy(to: SocketAddr, passes: impl Fn(&[u8]) -> bool + Clone + Send + 'static) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
     let forward = move |mut client: TcpStream| {
-        let (mut server, budget) = (TcpStream::connect(to)?, Arc::clone(&budget));
+        let (mut server, passes) = (TcpStream::connect(to)?, passes.clone());
         let (mut from_server, mut to_client) = (server.try_clone()?, client.try_clone()?);
         std::thread::spawn(move || io::copy(&mut from_server, &mut to_client));
         std::thread::spawn(move || {
             let mut buffer = [0; 1 << 16];
             while let Ok(count @ 1..) = client.read(&mut buffer)
-                && budget.fetch_sub(count.try_into().unwrap(), Ordering::Relaxed) > 0
+                && passes(&buffer[..count])
                 && io::Write::write_all(&mut server, &buffer[..count]).is_ok()
             {}
             let _ = (
@@ -142,7 +144,10 @@ fn failing_proxy(to: SocketAddr, budget: Arc<AtomicI64>) -> SocketAddr {
 async fn an_upload_that_an_outage_has_interrupted_is_aborted_even_after_a_restart() {
     let (folder, budget) = (Folder::new(), Arc::new(AtomicI64::new(7 << 20)));
     let s3 = S3::start(&folder, "").await;
-    let proxy = failing_proxy(s3.1, Arc::clone(&budget));
+    let left = Arc::clone(&budget);
+    let proxy = proxy(s3.1, move |bytes| {
+        left.fetch_sub(bytes.len().try_into().unwrap(), Ordering::Relaxed) > 0
+    });
     let metastore = metastore_with(
         &folder,
         "metastore",
@@ -161,7 +166,7 @@ async fn an_upload_that_an_outage_has_interrupted_is_aborted_even_after_a_restar
             .count()
     };
 
-    let mut server = large_member(&metastore).await;
+    let mut server = large_member(&folder, &metastore).await;
     let is_down = async || {
         (budget.load(Ordering::Relaxed) < 0)
             .then_some(())
@@ -174,4 +179,36 @@ async fn an_upload_that_an_outage_has_interrupted_is_aborted_even_after_a_restar
     server.start();
     wait_for_metric(&server, "metastore_backup_last_success").await;
     assert_eq!(uploads().await, 0);
+}
+
+#[tokio::test]
+#[ignore = "needs `cargo x s3`"]
+async fn every_new_object_asks_for_server_side_encryption() {
+    let (folder, sent) = (Folder::new(), Arc::new(Mutex::new(Vec::<u8>::new())));
+    let (s3, record) = (S3::start(&folder, "").await, Arc::clone(&sent));
+    let proxy = proxy(s3.1, move |bytes| {
+        record.lock().unwrap().extend(bytes);
+        true
+    });
+    let variables = format!(
+        "AWS_ENDPOINT=http://{proxy} {KEYS} AWS_SERVER_SIDE_ENCRYPTION=aws:kms AWS_SSE_KMS_KEY_ID=ours"
+    );
+    let server = large_member(
+        &folder,
+        &metastore_with(&folder, "metastore", &variables).await,
+    )
+    .await;
+    wait_for_metric(&server, "metastore_backup_last_success").await;
+    let sent = String::from_utf8_lossy(&sent.lock().unwrap()).into_owned();
+    for request in [".db?uploads", ".db.verified HTTP"] {
+        let (headers, _) = sent[sent.find(request).unwrap()..]
+            .split_once("\r\n\r\n")
+            .unwrap();
+        for header in [": aws:kms", "-aws-kms-key-id: ours"] {
+            assert!(
+                headers.contains(&format!("x-amz-server-side-encryption{header}")),
+                "{headers}"
+            );
+        }
+    }
 }

@@ -1,0 +1,181 @@
+//! `metastore snapshot prune`: carries out the decisions of [`Pruning`].
+
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail, ensure};
+use chrono::Utc;
+use indicatif::BinaryBytes;
+use metastore_core::api::history::Stamp;
+use metastore_core::backup::{Folder, Kept, Object, Pruning, Selected};
+use metastore_proto::etcdserverpb::MemberListRequest;
+use metastore_server::tooling::backup_names as names;
+
+use super::backups::BackupSource;
+use super::connection::ClusterFlags;
+use crate::snapshot::keys::KeyFlags;
+
+/// Delete the backups of former members, where those of a current member provably continue them
+///
+/// The cluster must have a quorum. The continuing backup is first read as a restore would, which needs its keys, and twice
+/// its unpacked size in TMPDIR.
+#[derive(clap::Args)]
+pub(super) struct Prune {
+    /// The --backup-url of the members
+    url: String,
+    /// Keep every series that has a file younger than this, such as 168h
+    #[arg(long, value_name = "DURATION", value_parser = super::positive_duration)]
+    older_than: Duration,
+    /// Really delete. Without this, the command only shows what it would do
+    #[arg(long)]
+    yes: bool,
+    #[command(flatten)]
+    keys: KeyFlags,
+    #[command(flatten)]
+    cluster: ClusterFlags,
+}
+
+/// The newest chain in a series of a current member.
+struct Successor<'a> {
+    chain: Selected<'a>,
+    /// The stamps in its snapshot, or why the chain is unusable.
+    continues: Result<Vec<Stamp>>,
+    is_restored: bool,
+}
+
+impl Prune {
+    pub(super) async fn run(self) -> Result<()> {
+        let backups = BackupSource::open(&self.url, self.keys.load()?).await;
+        let backups = backups.context(self.url.clone())?;
+        let pruning = self
+            .ask_quorum()
+            .await
+            .context("pruning needs the member list of a quorum; check --endpoints")?;
+        let mut successors = successors(&backups, &pruning).await;
+        ensure!(
+            !successors.is_empty(),
+            "{} has no backups of the current members of cluster {}; give their exact --backup-url, and check --endpoints",
+            self.url,
+            pruning.cluster
+        );
+        let verb = if self.yes { "deleted" } else { "would delete" };
+        let (mut count, mut bytes, mut failures) = (0, 0, 0);
+        for folder in backups.folders.iter().filter(|it| !pruning.is_current(it)) {
+            let name = format!("{} ({})", folder.path, BinaryBytes(folder.bytes));
+            match plan(&backups, &pruning, folder, &mut successors).await {
+                Ok((batches, successor)) => {
+                    if self.yes {
+                        let removed = backups.location.remove_series(&folder.path, &batches);
+                        removed
+                            .await
+                            .with_context(|| format!("cannot delete {name}"))?;
+                    }
+                    say!("{verb} {name}: {successor} continues it");
+                    (count, bytes) = (count + 1, bytes + folder.bytes);
+                }
+                Err(reason) => {
+                    say!("keeping {name}: {reason:#}");
+                    failures += usize::from(!reason.is::<Kept>());
+                }
+            }
+        }
+        let hint = if self.yes || count == 0 {
+            ""
+        } else {
+            "; add --yes to do it"
+        };
+        say!("{verb} {count} series with {}{hint}", BinaryBytes(bytes));
+        for Successor {
+            chain, continues, ..
+        } in successors
+        {
+            continues.with_context(|| {
+                format!(
+                    "the newest backup in {} cannot be restored",
+                    chain.series.path
+                )
+            })?;
+        }
+        ensure!(
+            failures == 0,
+            "{failures} series could not be checked, and were kept"
+        );
+        Ok(())
+    }
+
+    async fn ask_quorum(&self) -> Result<Pruning> {
+        let client = self.cluster.connect().await?;
+        let list = client
+            .call(&MemberListRequest { linearizable: true })
+            .await?;
+        Ok(Pruning {
+            cluster: format!("{:x}", list.header.unwrap_or_default().cluster_id),
+            members: list
+                .members
+                .iter()
+                .map(|it| format!("{:x}", it.id))
+                .collect(),
+            before_ms: Utc::now().timestamp_millis() - i64::try_from(self.older_than.as_millis())?,
+        })
+    }
+}
+
+/// Those that were written last come first.
+async fn successors<'a>(backups: &'a BackupSource, pruning: &Pruning) -> Vec<Successor<'a>> {
+    let mut successors = Vec::new();
+    for series in backups.catalog.series() {
+        let mut folders = backups.folders.iter();
+        if folders.any(|it| it.path == series.path && pruning.is_current(it)) {
+            let files = series
+                .chains()
+                .next_back()
+                .expect("a series has a snapshot");
+            let marker = backups.marker(&series.path, &files[0]).await;
+            successors.push(Successor {
+                chain: Selected { series, files },
+                continues: marker.map(|it| it.unwrap_or_default().continues),
+                is_restored: false,
+            });
+        }
+    }
+    successors.sort_by_key(|it| -it.chain.newest().time_ms);
+    successors
+}
+
+/// Returns what to delete, and the folder that continues it. An error that is no [`Kept`] means that a check failed.
+async fn plan<'a>(
+    backups: &BackupSource,
+    pruning: &Pruning,
+    folder: &Folder,
+    successors: &mut [Successor<'a>],
+) -> Result<(Vec<Vec<Object>>, &'a str)> {
+    let last = pruning.last_file(folder)?;
+    // The member's clock may have been behind.
+    let stored = backups.location.stored_at(&folder.path, &last).await?;
+    ensure!(
+        stored.is_none_or(|it| it.timestamp_millis() <= pruning.before_ms),
+        Kept::Recent
+    );
+    let marker = backups.marker(&folder.path, &last).await?;
+    let marker = marker.ok_or(Kept::NoStamp)?;
+    // Somebody who has copied or renamed a folder wants to keep it.
+    marker.check_path("", &(folder.path.clone() + &names::of_file(&last)))?;
+    for successor in &mut *successors {
+        let continues = successor.continues.as_deref().unwrap_or_default();
+        let batches = match pruning.plan(folder, marker.stamp, continues) {
+            Err(Kept::NotContinued) => continue,
+            other => other?,
+        };
+        if !successor.is_restored
+            && let Err(error) = backups.verify(successor.chain).await
+        {
+            successor.continues = Err(error);
+            continue;
+        }
+        successor.is_restored = true;
+        return Ok((batches, &successor.chain.series.path));
+    }
+    match successors.iter().any(|it| it.continues.is_err()) {
+        true => bail!("the backups that may continue it cannot be restored"),
+        false => bail!(Kept::NotContinued),
+    }
+}

@@ -1,0 +1,274 @@
+//! Compressed, encrypted and authenticated backups.
+
+use age::secrecy::ExposeSecret;
+
+use super::*;
+
+/// Writes `NAME.key`, `NAME.pub` and `NAME.hmac`. Returns the flags with which a member uses them.
+pub(super) fn make_keys(folder: &Folder, name: &str) -> [String; 2] {
+    let identity = age::pq::Identity::generate();
+    let write = |extension, text: &str| {
+        let path = folder.path(&format!("{name}.{extension}"));
+        fs::write(&path, format!("# a comment\n{text}\n")).unwrap();
+        path.display().to_string()
+    };
+    write("key", identity.to_string().expose_secret());
+    [
+        format!(
+            "--backup-recipients-file={}",
+            write("pub", &identity.to_public().to_string())
+        ),
+        format!("--backup-hmac-key-file={}", write("hmac", &name.repeat(32))),
+    ]
+}
+
+pub(super) const KEYS_A: &str = "--identity-file a.key --hmac-key-file a.hmac";
+
+/// Leaves a snapshot and at least three files of changes, protected by the keys `a`.
+async fn protected_backups(folder: &Folder, flag: &str) -> ServerProcess {
+    let [recipients, hmac] = make_keys(folder, "a");
+    let mut server = member(folder, &[CHANGES, &recipients, &hmac, flag]);
+    server.start();
+    wait_for_metric(&server, "metastore_backup_last_success").await;
+    for key in ["secret-a", "secret-b", "secret-c"] {
+        put_and_back_up(folder, &server, key).await;
+    }
+    server
+}
+
+#[tokio::test]
+async fn backups_are_compressed_unless_that_is_turned_off_and_an_idle_member_writes_none() {
+    for (flags, sizes) in [
+        (&[CHANGES][..], 1..20_000),
+        (
+            &[CHANGES, "--backup-compression=none"],
+            1_000_000..2_000_000,
+        ),
+    ] {
+        let folder = Folder::new();
+        let mut server = member(&folder, flags);
+        server.start();
+        fill(&server, "a", 10, 100_000, 0).await;
+        put_and_back_up(&folder, &server, "b").await;
+        let all = files(&folder, "*").await;
+        let bytes = all
+            .iter()
+            .map(|it| folder.path(it).metadata().unwrap().len());
+        assert!(sizes.contains(&bytes.sum::<u64>()), "{flags:?}");
+        assert_eq!(
+            hash(&folder.restored("b").await, 0).await,
+            hash(&server, 0).await
+        );
+        tokio::time::sleep(Duration::from_millis(500)).await;
+        assert_eq!(files(&folder, "*").await, all);
+    }
+}
+
+#[tokio::test]
+async fn truncated_altered_swapped_and_planted_files_are_refused() {
+    let folder = Folder::new();
+    let mut server = protected_backups(&folder, "--backup-compression=none").await;
+    let expected = hash(&server, 0).await;
+    server.kill();
+    let read = |path: &String| fs::read(folder.path(path)).unwrap();
+    for path in files(&folder, "*").await {
+        assert!(!read(&path).windows(7).any(|it| it == b"secret-"), "{path}");
+    }
+    let [.., one, two] = &files(&folder, "*.changes").await[..] else {
+        panic!("too few files");
+    };
+    let [marker_one, marker_two] = &[one, two].map(|it| format!("{it}.verified"));
+    let mut altered = read(two);
+    *altered.last_mut().unwrap() ^= 1;
+    let text = String::from_utf8(read(marker_two)).unwrap();
+    // The length of age's header is random.
+    let swapped = match read(one).len() {
+        same if same == altered.len() => "its SHA-256 is not".into(),
+        other => format!("it has {other} bytes"),
+    };
+    let (all, identity) = (KEYS_A, "--identity-file a.key");
+    for (keys, edits, error) in [
+        (
+            all,
+            vec![(two, read(two)[..3000].into())],
+            "it has 3000 bytes",
+        ),
+        (all, vec![(two, altered.clone())], "its SHA-256 is not"),
+        (all, vec![(two, read(one))], &swapped),
+        (
+            all,
+            vec![(two, read(one)), (marker_two, read(marker_one))],
+            "it was written as",
+        ),
+        (
+            identity,
+            vec![(two, read(one)), (marker_two, read(marker_one))],
+            "it was written as",
+        ),
+        (
+            all,
+            vec![(marker_two, vec![])],
+            "its .verified file has no HMAC",
+        ),
+        (
+            all,
+            vec![(marker_two, text.replace("true", "false").into())],
+            "the HMAC in",
+        ),
+        (
+            identity,
+            vec![(two, altered), (marker_two, vec![])],
+            "cannot decrypt it",
+        ),
+    ] {
+        let before = Vec::from_iter(edits.iter().map(|it| (it.0, read(it.0))));
+        let write = |(path, bytes): (&String, _)| fs::write(folder.path(path), bytes).unwrap();
+        edits.into_iter().for_each(write);
+        for command in ["restore b --data-dir new", "list b --verify"] {
+            folder.fails(
+                &format!("snapshot {command} {keys}"),
+                &format!("{}: {error}", &two[2..]),
+            );
+        }
+        assert!(!folder.path("new").exists());
+        before.into_iter().for_each(write);
+    }
+    assert_eq!(
+        hash(&folder.restored(&format!("b {all}")).await, 0).await,
+        expected
+    );
+
+    let cluster = two.split('/').nth(1).unwrap();
+    fs::rename(
+        folder.path("b").join(cluster),
+        folder.path("b/123456789abcdef0"),
+    )
+    .unwrap();
+    for url in ["b", "b/123456789abcdef0"] {
+        folder.fails(&format!("snapshot restore {url} {all}"), "renamed or moved");
+    }
+}
+
+#[tokio::test]
+async fn a_series_of_release_0_2_goes_on_with_changing_keys() {
+    let folder = Folder::new();
+    let archive = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/data/backups-0.2.0.tar.gz");
+    folder
+        .run("tar".as_ref(), &format!("-xf {}", archive.display()))
+        .await;
+    assert!(
+        restore(&folder, "")
+            .await
+            .contains("revision 4 with 3 keys")
+    );
+
+    let ([recipients, _], _) = (make_keys(&folder, "a"), make_keys(&folder, "z"));
+    let mut server = member(&folder, &[CHANGES, &recipients]).named("one");
+    fs::rename(folder.path("data"), server.data_dir()).unwrap();
+    server.start();
+    put_and_back_up(&folder, &server, "d").await;
+    fs::write(folder.path("a.pub"), "a typo").unwrap();
+    let is_logged = async || {
+        server
+            .stderr()
+            .contains("a.pub, line 1")
+            .then_some(())
+            .ok_or("no".into())
+    };
+    eventually("an error", is_logged).await;
+    put_and_back_up(&folder, &server, "e").await;
+    fs::rename(folder.path("z.pub"), folder.path("a.pub")).unwrap();
+    put_and_back_up(&folder, &server, "f").await;
+    put_and_back_up(&folder, &server, "g").await;
+    put_and_back_up(&folder, &server, "h").await;
+    server.kill();
+
+    folder.fails("snapshot restore b", ".db: it is encrypted");
+    folder.fails("snapshot restore b --identity-file a.key", ".db: no key in");
+    folder.fails(
+        "snapshot list b --verify --identity-file z.key",
+        ": no key in",
+    );
+    assert!(
+        restore(&folder, "--identity-file z.key")
+            .await
+            .contains("revision 9 with 8 keys")
+    );
+    assert!(
+        restore(&folder, "--to-revision 3")
+            .await
+            .contains("with 2 keys")
+    );
+    let verified = folder
+        .metastore("snapshot list b --verify --identity-file a.key --identity-file z.key")
+        .await;
+    assert_eq!(verified.matches("restores to").count(), 3, "{verified}");
+    assert!(verified.contains("note: only 1 of these"), "{verified}");
+}
+
+#[tokio::test]
+async fn a_bad_key_stops_the_start_and_is_not_printed() {
+    let folder = Folder::new();
+    make_keys(&folder, "a");
+    fs::write(folder.path("short"), "password").unwrap();
+    let path = |name| folder.path(name).display().to_string();
+    for (flag, value, error) in [
+        ("recipients", path("a.key"), "line 2: this is a private key"),
+        (
+            "recipients",
+            path("short"),
+            "line 1: this is not a public key",
+        ),
+        ("recipients", path("missing"), "cannot read"),
+        ("recipients", "/dev/null".into(), "has no key"),
+        ("recipients", String::new(), "expected the path"),
+        ("hmac-key", path("short"), "at least 32"),
+        ("hmac-key", path("a.pub"), "no key of age"),
+    ] {
+        let server = member(&folder, &[&format!("--backup-{flag}-file={value}")]);
+        for more in [Some("--check-config"), None] {
+            let output = run_to_exit(server.command().args(more));
+            let has = |text| output.stderr.contains(text);
+            assert!(
+                !output.status.success() && has(flag) && has(error),
+                "{output:?}"
+            );
+            assert!(!has("AGE-SECRET") && !has("password") && !server.has_identity());
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_saved_snapshot_takes_the_same_keys() {
+    let (folder, server) = (Folder::new(), started(&program_under_test(), &[]));
+    make_keys(&folder, "a");
+    fill(&server, "a", 10, 100_000, 0).await;
+    folder
+        .save(&server, "s --recipients-file a.pub --hmac-key-file a.hmac")
+        .await;
+    assert!(folder.path("s").metadata().unwrap().len() < 10_000);
+    let restored = folder.restored(&format!("s {KEYS_A}")).await;
+    assert_eq!(hash(&restored, 0).await, hash(&server, 0).await);
+    folder.fails("snapshot status s", "s: it is encrypted");
+    // Anybody can do this.
+    folder.save(&server, "s --recipients-file a.pub").await;
+    folder.fails(&format!("snapshot restore s {KEYS_A}"), "were written");
+    fs::remove_file(folder.path("s.verified")).unwrap();
+    folder.fails(
+        &format!("snapshot status s {KEYS_A}"),
+        "needs the .verified file",
+    );
+}
+
+#[test]
+fn a_file_that_declares_more_than_the_disk_holds_is_not_unpacked() {
+    use std::io::Write;
+    let folder = Folder::new();
+    let mut encoder = zstd::Encoder::new(fs::File::create(folder.path("s")).unwrap(), 1).unwrap();
+    encoder.set_pledged_src_size(Some(1 << 60)).unwrap();
+    encoder
+        .write_all(b"the beginning of a large snapshot")
+        .and_then(|()| encoder.flush())
+        .unwrap();
+    folder.fails("snapshot restore s", "more than half of the free space");
+}
