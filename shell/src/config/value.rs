@@ -102,11 +102,7 @@ impl FlagValues {
         text: &str,
         origin: SettingOrigin,
     ) -> Result<(), ConfigError> {
-        if text.is_empty()
-            && !super::backup::KEY_FILES.contains(&flag.name)
-            && !flag.is_boolean()
-            && !flag.is_number()
-            && flag.kind != Kind::Duration
+        if text.is_empty() && !flag.is_boolean() && !flag.is_number() && flag.kind != Kind::Duration
         {
             self.given.remove(flag.name);
             return Ok(());

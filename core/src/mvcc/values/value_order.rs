@@ -2,6 +2,7 @@
 //!
 //! The sort is a most-significant-digit radix sort. It orders the records by where each value departs from the first one, and by
 //! a window from there on. It then does the same with each group of ties. So equal values are read only once.
+//! That takes memory for each record, so many records are sorted in runs, which are read once more to be merged.
 
 use std::cmp::Ordering;
 
@@ -14,6 +15,9 @@ use crate::sizes::Size;
 
 /// The memory of all windows of one pass, in bytes.
 const WINDOWS_BYTES: usize = 4 << 20;
+
+/// A record takes about this many bytes besides its window, so a run is as long as the windows allow with this width.
+const RECORD_BYTES: usize = 128;
 
 /// How the value of `record` compares with `given`. The keys up to `range_end` are compared next.
 pub(crate) fn compare(
@@ -40,6 +44,40 @@ pub(crate) fn needs_files(records: &[&Record]) -> bool {
 
 /// Sorts `records` by value. Equal ones keep their order.
 pub(crate) fn sort(
+    view: &View,
+    records: &mut [&Record],
+    descending: bool,
+    work: &mut Work,
+) -> Result<(), KvError> {
+    let length = (Size::SortWindowsBytes.or(WINDOWS_BYTES) / RECORD_BYTES).max(4);
+    for run in records.chunks_mut(length) {
+        sort_run(view, run, descending, work)?;
+    }
+    if records.len() <= length {
+        return Ok(());
+    }
+    let runs = records.to_vec();
+    // The first unmerged record of each run, with its index in `runs`. The next one to be merged is the last.
+    let mut heads = Vec::<(Record, usize)>::new();
+    let mut unloaded = Vec::from_iter((0..runs.len()).step_by(length));
+    for merged in records {
+        for at in unloaded.drain(..) {
+            let head = work.load(view, runs[at])?;
+            let place = heads.partition_point(|(other, other_at)| {
+                let order = other.value().cmp(head.value());
+                let order = if descending { order.reverse() } else { order };
+                order.then(other_at.cmp(&at)).is_gt()
+            });
+            heads.insert(place, (head, at));
+        }
+        let (_, at) = heads.pop().expect("a record is unmerged");
+        *merged = runs[at];
+        unloaded.extend(Some(at + 1).filter(|next| next % length != 0 && *next < runs.len()));
+    }
+    Ok(())
+}
+
+fn sort_run(
     view: &View,
     records: &mut [&Record],
     descending: bool,

@@ -1,5 +1,6 @@
 //! A member whose index has all the memory that it may take stays below its limit.
 
+use metastore_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use metastore_proto::etcdserverpb::request_op::Request;
 use metastore_proto::etcdserverpb::{
     LeaseGrantRequest, LeaseTimeToLiveRequest, RequestOp, TxnRequest,
@@ -108,4 +109,51 @@ async fn a_follower_makes_no_copy_of_the_keys_of_a_lease() {
     assert!(response.await.unwrap().into_inner().keys.len() > 25_000);
     let grown = peak_bytes(follower).saturating_sub(before);
     assert!(grown < KEY_BYTES / 2, "{grown}");
+}
+
+#[tokio::test]
+#[ignore = "takes over ten seconds of CPU time, so CI runs it"]
+async fn a_sort_by_values_in_files_takes_little_memory_for_each_key() {
+    const KEYS: usize = 3000 * 128;
+    let server = start_with(0).await;
+    let mut kv = server.connect().await.kv;
+    let (key, rank) = (|number| format!("k{number:06}"), |number| number % 50_021);
+    let put = |number| RequestOp {
+        request: Some(Request::RequestPut(PutRequest {
+            key: key(number).into(),
+            value: format!("{:05}{:260}", rank(number), "").into(),
+            ..PutRequest::default()
+        })),
+    };
+    for first in (0..KEYS).step_by(128) {
+        let success = (first..first + 128).map(put).collect();
+        kv.txn(TxnRequest {
+            success,
+            ..TxnRequest::default()
+        })
+        .await
+        .unwrap();
+    }
+    // This resets the peak.
+    std::fs::write(format!("/proc/{}/clear_refs", server.pid()), "5").unwrap();
+    let before = peak_bytes(&server);
+    let all = RangeRequest {
+        key: "k".into(),
+        range_end: "l".into(),
+        sort_target: SortTarget::Value.into(),
+        sort_order: SortOrder::Descend.into(),
+        limit: 100,
+        ..RangeRequest::default()
+    };
+    let found = kv.range(all).await.unwrap().into_inner().kvs;
+    let mut expected = Vec::from_iter(0..KEYS);
+    expected.sort_by_key(|it| std::cmp::Reverse(rank(*it)));
+    assert!(
+        found
+            .into_iter()
+            .map(|it| it.key)
+            .eq(expected[..100].iter().map(|it| key(*it).into_bytes()))
+    );
+    let grown = peak_bytes(&server).saturating_sub(before);
+    assert!(grown < 64 * KEYS, "{grown}");
 }
