@@ -20,7 +20,7 @@ mod tests;
 
 use std::collections::BTreeSet;
 
-pub use catalog::{Catalog, Folder, RecoveryPoint, SelectError, Selected, Series};
+pub use catalog::{Catalog, Folder, RecoveryPoint, SelectError, Selected, Series, Skipped};
 pub use pruning::{Kept, Pruning};
 pub use writer::{Bookmark, Clocks, MemberState, NewSeries, Plan, Policy, Step, Writer};
 

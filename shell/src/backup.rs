@@ -363,6 +363,7 @@ impl Backups {
             let marker = Marker {
                 path: format!("{:x}/{:x}/{folder}{name}", self.cluster_id, self.member_id),
                 stored,
+                keys: self.keys.names(),
                 members: state.members.keys().map(|id| format!("{id:x}")).collect(),
                 stamp,
                 continues: match plan.file.is_snapshot() {
@@ -389,6 +390,7 @@ impl Backups {
                 revision = state.kv.revision(),
                 bytes = stored.bytes,
                 encrypted = stored.encrypted,
+                keys = self.keys.names().join(" "),
                 "wrote a backup and checked it"
             );
         }

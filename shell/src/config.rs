@@ -459,6 +459,7 @@ pub fn parse_with_log(
     let config_file = flags
         .path("config-file")
         .or_else(|| environment.get("CONFIG_FILE").map(PathBuf::from));
+    let mentioned = [&flags.mentioned[..], &environment.mentioned].concat();
     let mut settings = match &config_file {
         Some(path) => {
             let text = read_file(path).map_err(|error| ConfigError::FileUnreadable {
@@ -477,6 +478,9 @@ pub fn parse_with_log(
     note_log(&settings);
     warnings.append(&mut settings.warnings);
     let config = assemble::assemble(&settings, default_host, &mut warnings)?;
+    if let Some(backup) = &config.backup {
+        backup.check_no_key_is_ignored(&[mentioned, settings.mentioned].concat())?;
+    }
     Ok(Startup {
         action: action(Box::new(config)),
         warnings,

@@ -100,7 +100,7 @@ use crate::sync::mpsc::Sender;
 use crate::sync::mpsc::{Receiver, channel, sync_channel};
 use crate::tls::Tls;
 use crate::transport::connection_limits::ConnectionLimits;
-use crate::transport::connection_limits::{self, TooFewFiles};
+use crate::transport::connection_limits::{TooFewFiles, raise_file_limit};
 use crate::transport::listeners::{ListenError, Listeners};
 use crate::transport::panic_hook;
 use crate::{metrics, traces};
@@ -244,12 +244,11 @@ impl Server {
         convert: fn(&Config) -> anyhow::Result<()>,
     ) -> Result<Self, StartError> {
         metrics::start(config);
-        let (stop, stopped) = channel();
+        let ((stop, stopped), (ready, readiness)) = (channel(), sync_channel(2));
         let signals_end_at_once = threads::spawn_signals(stop.clone())?;
         check_backup_keys(config)?;
         convert(config).map_err(|it| StartError::Data(format!("{it:#}")))?;
-        let mut listeners = Listeners::open(config)?;
-        let limits = connection_limits::raise_file_limit()?;
+        let (mut listeners, limits) = (Listeners::open(config)?, raise_file_limit()?);
         let (origin, mut data) = (Instant::now(), DataDir::open(&config.data_dir)?);
         let (shared, bootstrap, opened) = prepare(config, &mut data, retired, limits)?;
         let (identity, (calls, receiver)) = (&bootstrap.identity, queue::new());
@@ -261,7 +260,6 @@ impl Server {
         let (memory, wal_reader) = (shared.memory, opened.wal.reader());
         let (wal, reads) = threads::spawn_wal(opened.wal, calls.clone())?;
         let queues = ThreadQueues::for_threads(options::connection_threads());
-        let (ready, readiness) = sync_channel(2);
         let member = MemberThread {
             settings: memory.apply_to(options::member_settings(config, &bootstrap)),
             recovered: opened.recovered,
@@ -295,9 +293,8 @@ impl Server {
         let dispatcher = shared.into_dispatcher(config, &bootstrap, handle, peers.connectivity());
         let (clients, context) = (listeners.take_clients(config)?, &dispatcher.context);
         let connections = Connections::start(clients, limits, queues, &dispatcher, &options)?;
-        backups.map_or(Ok(()), |it| {
-            it.spawn(context.member.clone(), connections.runtime(), unready)
-        })?;
+        let (member, requests) = (context.member.clone(), connections.runtime());
+        backups.map_or(Ok(()), |it| it.spawn(member, requests, unready))?;
         signals_end_at_once.store(false, Ordering::Relaxed);
         Ok(Self {
             connections,

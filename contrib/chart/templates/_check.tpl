@@ -4,6 +4,7 @@
 {{- $namespace := .Release.Namespace }}
 {{- $secret := include "metastore.tlsSecret" . }}
 {{- if and .Values.tls.clientCertAuth (not $secret) }}{{ fail "tls.clientCertAuth needs tls.secretName or tls.issuerRef" }}{{ end }}
+{{- if and (or .Values.backup.recipients .Values.backup.hmacKeySecret) (not .Values.backup.url) }}{{ fail "the keys for backups need backup.url" }}{{ end }}
 {{- with include "metastore.forced" . }}
   {{- if or $.Values.recovery.restore (ge (int .) (int $.Values.replicas)) }}
     {{- fail "recovery.forceNewClusterFrom must be the number of a member's pod, and excludes recovery.restore" }}

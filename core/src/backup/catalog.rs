@@ -30,10 +30,6 @@ pub struct Series {
     pub path: String,
     /// The verified files, oldest first. The first is a snapshot.
     pub files: Vec<BackupFile>,
-    /// The number of later files that are ignored because two processes wrote to the series.
-    pub conflicting_files: usize,
-    /// The number of later files that are ignored because they have no marker, or nothing but a marker.
-    pub unverified_files: usize,
     member: (String, String),
 }
 
@@ -116,37 +112,63 @@ pub enum SelectError {
     },
 }
 
+/// A file after the last usable one of its folder.
+#[derive(Clone, Debug)]
+pub struct Skipped {
+    /// See [`Folder::path`].
+    pub path: String,
+    /// The file, which may exist only as a marker.
+    pub file: BackupFile,
+    /// Whether it may be the file that its member was still writing. Any other one means that files were deleted or planted,
+    /// or that two copies of a data directory wrote to the folder.
+    pub is_unfinished: bool,
+}
+
 /// All series in a location.
 pub struct Catalog {
     series: Vec<Series>,
+    skipped: Vec<Skipped>,
 }
 
 impl Catalog {
     /// Builds the catalog. It omits files that cannot be restored: those without a marker, and incremental files
     /// without a snapshot.
     pub fn new(folders: &[Folder]) -> Self {
-        let mut series = Vec::new();
+        let (mut series, mut skipped) = (Vec::new(), Vec::new());
         for folder in folders {
             let files = verified(&folder.objects);
             let end = first_conflict(&files).unwrap_or(files.len());
-            let Some(start) = files[..end].iter().position(BackupFile::is_snapshot) else {
+            let start = files[..end].iter().position(BackupFile::is_snapshot);
+            skipped.extend(files_after(
+                folder,
+                start.map_or(0, |_| files[end - 1].number),
+                &files,
+            ));
+            let Some(start) = start else {
                 continue;
             };
             series.push(Series {
                 name: name(folder, &files[start]),
                 path: folder.path.clone(),
                 files: files[start..end].to_vec(),
-                conflicting_files: files.len() - end,
-                unverified_files: count_after(&folder.objects, &files[files.len() - 1]),
                 member: (folder.cluster.clone(), folder.member.clone()),
             });
         }
-        Self { series }
+        Self { series, skipped }
     }
 
     /// All series, in the order of their folders.
     pub fn series(&self) -> &[Series] {
         &self.series
+    }
+
+    /// The unusable files of all folders that may have writes which `restored` lacks.
+    pub fn skipped_after(&self, restored: BackupFile) -> impl Iterator<Item = &Skipped> {
+        self.skipped.iter().filter(move |Skipped { file, .. }| {
+            let (theirs, ours) = (file.position, restored.position);
+            theirs.digest != ours.digest && file.time_ms > restored.time_ms
+                || theirs.revision > ours.revision
+        })
     }
 
     /// Whether all series appear to belong to one history, so that a restore can choose among them without asking.
@@ -227,10 +249,18 @@ impl Catalog {
     }
 }
 
-/// The number of backups in a folder that follow its newest verified one.
-fn count_after(objects: &[Object], newest: &BackupFile) -> usize {
-    let is_later = |it: &&Object| it.file().number > newest.number;
-    objects.iter().filter(is_later).count()
+fn files_after(folder: &Folder, number: u64, verified: &[BackupFile]) -> Vec<Skipped> {
+    let later = folder
+        .objects
+        .iter()
+        .map(Object::file)
+        .filter(|it| it.number > number);
+    let skip = |file: &BackupFile| Skipped {
+        path: folder.path.clone(),
+        file: *file,
+        is_unfinished: file.number - 1 == number && verified.binary_search(file).is_err(),
+    };
+    BTreeSet::from_iter(later).into_iter().map(skip).collect()
 }
 
 fn name(folder: &Folder, first: &BackupFile) -> String {

@@ -5,7 +5,7 @@ use std::fs;
 use std::path::Path;
 
 use anyhow::{Context, Result, anyhow, ensure};
-use aws_lc_rs::{agreement, digest, hmac};
+use aws_lc_rs::{agreement, hmac};
 
 /// Anybody who reads a marker can test guesses of the key, so a password is not enough.
 const HMAC_KEY_BYTES_MIN: usize = 32;
@@ -30,19 +30,23 @@ impl Keys {
         })
     }
 
-    /// A number that changes if a restore needs other keys. It is 0 without keys.
-    pub(super) fn fingerprint(&self) -> u64 {
-        let number = |bytes: &[u8]| {
-            let hash = digest::digest(&digest::SHA256, bytes);
-            u64::from_le_bytes(*hash.as_ref().first_chunk().expect("it has 32 bytes"))
-        };
+    /// Tells the keys apart. A whole public key would let the reader plant a backup.
+    pub(super) fn names(&self) -> Vec<String> {
         let recipients = self.recipients.iter().flat_map(|it| &it.0);
-        let recipients = recipients.map(|(text, _)| number(text.as_bytes()));
+        let recipients = recipients.map(|(text, _)| format!("{text:.16}…"));
         let hmac = self
             .hmac
             .iter()
-            .map(|it| number(it.sign(b"fingerprint").as_ref()));
-        recipients.chain(hmac).fold(0, u64::wrapping_add)
+            .map(|it| format!("hmac-{:.12}", hex::encode(it.sign(b"name"))));
+        recipients.chain(hmac).collect()
+    }
+
+    /// A number that changes if a restore needs other keys. It is 0 without keys.
+    pub(super) fn fingerprint(&self) -> u64 {
+        self.names()
+            .iter()
+            .map(|it| u64::from(crc32c::crc32c(it.as_bytes())))
+            .sum()
     }
 }
 
@@ -126,9 +130,10 @@ impl HmacKeys {
 
 /// Parses each line that has a key. There must be at least one.
 pub fn read_keys<T>(path: &Path, parse: impl Fn(&str) -> Result<T>) -> Result<Vec<T>> {
-    let name = path.display();
+    let name = path.display().to_string();
+    let is_hmac_key = name.len() >= HMAC_KEY_BYTES_MIN && hex::decode(&name).is_ok();
     ensure!(
-        !name.to_string().contains("AGE-SECRET-KEY-"),
+        path.exists() || !(is_hmac_key || name.contains("AGE-SECRET-KEY-")),
         "expected the path of a file, not the key itself"
     );
     let text = fs::read_to_string(path).with_context(|| format!("cannot read {name} as text"))?;

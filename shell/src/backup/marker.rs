@@ -15,6 +15,8 @@ pub struct Marker {
     pub path: String,
     /// The bytes of the file.
     pub stored: Stored,
+    /// Short names of the keys that protect a scheduled backup.
+    pub keys: Vec<String>,
     /// The ids of all members at that time, in hexadecimal.
     pub members: Vec<String>,
     /// The stamp that this backup has left in the raft log.

@@ -8,9 +8,6 @@ use super::value::FlagValues;
 
 const INTERVAL_MIN: Duration = Duration::from_millis(100);
 
-/// An empty value of these flags is an error, so that an unset variable in a script cannot turn the protection off.
-pub(super) const KEY_FILES: [&str; 2] = ["backup-recipients-file", "backup-hmac-key-file"];
-
 /// The settings of scheduled backups.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BackupConfig {
@@ -38,9 +35,10 @@ pub(super) fn read(settings: &FlagValues) -> Result<Option<BackupConfig>, Config
             "backup-changes-interval",
             "backup-retention",
             "backup-compression",
+            "backup-recipients-file",
+            "backup-hmac-key-file",
         ]
         .into_iter()
-        .chain(KEY_FILES)
         .find(|it| settings.is_given(it));
         return given.map_or(Ok(None), |flag| {
             Err(ConfigError::Needs {
@@ -71,12 +69,6 @@ pub(super) fn read(settings: &FlagValues) -> Result<Option<BackupConfig>, Config
         )),
         interval => Ok(interval),
     };
-    let key_file = |flag| match settings.path(flag) {
-        None if settings.is_given(flag) => {
-            Err(settings.invalid(flag, String::new(), "expected the path of a file".into()))
-        }
-        path => Ok(path),
-    };
     let has_changes = !settings.duration("backup-changes-interval").is_zero();
     Ok(Some(BackupConfig {
         url,
@@ -86,7 +78,31 @@ pub(super) fn read(settings: &FlagValues) -> Result<Option<BackupConfig>, Config
             .transpose()?,
         retention: settings.unsigned_32("backup-retention"),
         compresses: settings.text("backup-compression") == "zstd",
-        recipients_file: key_file("backup-recipients-file")?,
-        hmac_key_file: key_file("backup-hmac-key-file")?,
+        recipients_file: settings.path("backup-recipients-file"),
+        hmac_key_file: settings.path("backup-hmac-key-file"),
     }))
+}
+
+impl BackupConfig {
+    /// Other settings are ignored if they are empty, misspelt, or beside a configuration file. For a key, that would publish
+    /// the data. `names` are those of all arguments, variables and entries of the file.
+    pub(super) fn check_no_key_is_ignored(&self, names: &[String]) -> Result<(), ConfigError> {
+        for (word, flag, file) in [
+            ("recip", "backup-recipients-file", &self.recipients_file),
+            ("hmac", "backup-hmac-key-file", &self.hmac_key_file),
+        ] {
+            let means_it = |name: &&String| {
+                ["backup", word]
+                    .iter()
+                    .all(|it| name.to_lowercase().contains(it))
+            };
+            if let (None, Some(name)) = (file, names.iter().find(means_it)) {
+                return Err(ConfigError::IgnoredKey {
+                    name: name.clone(),
+                    flag,
+                });
+            }
+        }
+        Ok(())
+    }
 }

@@ -13,16 +13,20 @@ const PREFIXES: [&str; 2] = ["METASTORE_", "ETCD_"];
 #[derive(Debug)]
 pub(super) struct Environment {
     variables: BTreeMap<String, String>,
+    /// Their names, with those of the empty ones.
+    pub(super) mentioned: Vec<String>,
 }
 
 impl Environment {
     /// Keeps the variables with one of the prefixes.
     pub(super) fn new(env: impl Iterator<Item = (String, String)>) -> Environment {
         let is_ours = |name: &str| PREFIXES.iter().any(|prefix| name.starts_with(prefix));
+        let mut variables = BTreeMap::from_iter(env.filter(|(name, _)| is_ours(name)));
+        let mentioned = variables.keys().cloned().collect();
+        variables.retain(|_, value| !value.is_empty());
         Environment {
-            variables: env
-                .filter(|(name, value)| is_ours(name) && !value.is_empty())
-                .collect(),
+            variables,
+            mentioned,
         }
     }
 

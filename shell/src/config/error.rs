@@ -85,6 +85,16 @@ pub enum ConfigError {
         /// The flags that are missing.
         needed: String,
     },
+    /// A setting for the protection of backups that has no effect.
+    #[error(
+        "{name} would be ignored, and the backups would be unprotected: it is empty, misspelt, or given beside a configuration file. Set {flag} to a path, or remove it"
+    )]
+    IgnoredKey {
+        /// The argument, the variable or the key of the file.
+        name: String,
+        /// The flag that it seems to mean.
+        flag: &'static str,
+    },
     /// A listener can only be bound to an address.
     #[error(
         "{setting}: expected IP in URL for binding ({url}); use an IP address or localhost instead of a name"

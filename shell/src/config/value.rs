@@ -92,6 +92,8 @@ pub(super) struct FlagValues {
     given: BTreeMap<&'static str, (Value, SettingOrigin)>,
     /// Says which values have been changed.
     pub(super) warnings: Vec<String>,
+    /// The names of all settings in the source, even of empty and unknown ones.
+    pub(super) mentioned: Vec<String>,
 }
 
 impl FlagValues {
@@ -102,6 +104,7 @@ impl FlagValues {
         text: &str,
         origin: SettingOrigin,
     ) -> Result<(), ConfigError> {
+        self.mentioned.push(flag.name.into());
         if text.is_empty() && !flag.is_boolean() && !flag.is_number() && flag.kind != Kind::Duration
         {
             self.given.remove(flag.name);

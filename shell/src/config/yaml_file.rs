@@ -64,6 +64,7 @@ struct Reading<'a> {
 
 impl Reading<'_> {
     fn top_level(&mut self, key: &str, node: &Yaml) -> Result<(), ConfigError> {
+        self.settings.mentioned.push(key.into());
         match key {
             "client-transport-security" => self.section(key, CLIENT_SECURITY, node),
             "peer-transport-security" => self.section(key, PEER_SECURITY, node),

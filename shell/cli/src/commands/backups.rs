@@ -9,7 +9,7 @@ use std::time::Instant;
 use anyhow::{Context, Result, anyhow, ensure};
 use chrono::TimeDelta;
 use metastore_core::backup::{
-    BackupFile, Catalog, Folder, Object, RecoveryPoint, SelectError, Selected,
+    BackupFile, Catalog, Folder, Object, RecoveryPoint, SelectError, Selected, Series, Skipped,
 };
 use metastore_core::etcd_snapshot::Imported;
 use metastore_server::tooling::backup_encoding::StoredHash;
@@ -61,23 +61,41 @@ impl BackupSource {
     ) -> Result<Selected<'_>> {
         let selected = self.catalog.select(point, series);
         let selected = selected.map_err(|error| anyhow!(self.explain(error)))?;
-        let series = selected.series;
-        let copies = "two copies of a data directory wrote them";
-        for (count, reason) in [
-            (series.conflicting_files, copies),
-            (
-                series.unverified_files,
-                "they are missing, or have no .verified file",
-            ),
-        ] {
-            if count > 0 {
-                say!("note: the last {count} files of this series are skipped, because {reason}");
-            }
-        }
+        self.check_skipped(selected.newest(), |it| {
+            let is_wanted = match point {
+                RecoveryPoint::Newest => true,
+                RecoveryPoint::Time { time_ms, .. } => it.file.time_ms <= time_ms,
+                RecoveryPoint::Revision(_) => false,
+            };
+            is_wanted && (series.is_none() || it.path == selected.series.path)
+        })?;
         if let RecoveryPoint::Time { .. } = point {
             self.compare_clocks(selected).await?;
         }
         Ok(selected)
+    }
+
+    /// Fails if unusable files show that there was a later state than `restored`. Names are not authenticated, so two empty
+    /// files would otherwise be enough to turn a restore back.
+    pub(super) fn check_skipped(
+        &self,
+        restored: &BackupFile,
+        counts: impl Fn(&Skipped) -> bool,
+    ) -> Result<()> {
+        for skipped in self
+            .catalog
+            .skipped_after(*restored)
+            .filter(|it| counts(it))
+        {
+            let name = format!("{}{}", skipped.path, names::of_file(&skipped.file));
+            ensure!(
+                skipped.is_unfinished,
+                "{name} is newer than what can be restored, but its folder lacks a snapshot or .verified files, or has two files with one number. Put back what is missing and remove what does not belong there, or give up the later writes with --to-revision {}",
+                restored.position.revision
+            );
+            say!("note: {name} is skipped, because it or its .verified file is missing");
+        }
+        Ok(())
     }
 
     /// The catalog cannot detect a clock that was always wrong, because the files are still in order. The storage has
@@ -170,22 +188,26 @@ impl BackupSource {
             files.len() - 1,
             names::time(selected.newest())
         );
-        let mut others = self.catalog.series().iter();
-        let other = others
+        let reaches =
+            |it: &&Series| it.newest().position.revision >= selected.newest().position.revision;
+        let other = (self.catalog.series().iter().filter(reaches))
             .rfind(|it| it.name != series.name && self.catalog.has_one_history())
-            .map_or(String::new(), |it| format!("--series {} or ", it.name));
+            .map_or(String::new(), |it| format!("--series {}, or ", it.name));
         let (mut origin, mut encrypted, mut with_hmac) = (None, 0, 0);
         let mut reported = Instant::now();
         for (file, count) in files.iter().zip(1..) {
             let time = names::time(file);
-            let advice =
-                format!("cannot use the backup of {time:?} (try {other}an earlier --to-time)");
+            let advise = |error| {
+                anyhow!(
+                    "{error:#}. If that cannot be fixed, try {other}a --to-time before {time:?}, which loses the later writes"
+                )
+            };
             let download = self.download(&series.path, file, folder).await;
             let Download {
                 copy,
                 marker,
                 has_hmac,
-            } = download.context(name(file)).context(advice.clone())?;
+            } = download.context(name(file)).map_err(advise)?;
             if let Some(written_in) = marker.as_ref().map(Marker::folder) {
                 ensure!(
                     origin.get_or_insert_with(|| written_in.to_owned()) == written_in,
@@ -197,12 +219,12 @@ impl BackupSource {
             with_hmac += usize::from(has_hmac);
             conversion
                 .add(&SnapshotFile::decode(copy, name(file), folder, &self.keys)?)
-                .context(advice.clone())?;
+                .map_err(advise)?;
             ensure!(
                 conversion.files().revision() == file.position.revision,
-                "{advice}: an earlier file is missing"
+                advise(anyhow!("a file before {} is missing", name(file)))
             );
-            if reported.elapsed() > LOG_INTERVAL {
+            if reported.elapsed() > LOG_INTERVAL && count < files.len() {
                 say!("read {count} of {} files", files.len());
                 reported = Instant::now();
             }

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use anyhow::{Context, Result, ensure};
 use indicatif::BinaryBytes;
-use metastore_core::backup::{BackupFile, Catalog, Folder, RecoveryPoint, Selected, Series};
-use metastore_server::tooling::backup_names as names;
+use metastore_core::backup::{BackupFile, Catalog, Folder, Selected, Series};
+use metastore_server::tooling::{Marker, backup_names as names};
 
 use super::backups::BackupSource;
 use crate::snapshot::keys::KeyFlags;
@@ -56,10 +56,10 @@ impl List {
         let (mut errors, mut restored) = (String::new(), 0);
         for series in backups.catalog.series() {
             let url = format!("{}/{}", self.url.trim_end_matches('/'), series.path);
-            // This reports the files that a restore would skip.
-            backups
-                .select(RecoveryPoint::Newest, Some(&series.name))
-                .await?;
+            if let Err(error) = backups.check_skipped(series.newest(), |it| it.path == series.path)
+            {
+                errors += &format!("\n{error:#}");
+            }
             for (age, files) in series.chains().rev().enumerate() {
                 let selected = Selected { series, files };
                 let result = backups.verify(selected).await;
@@ -76,10 +76,23 @@ impl List {
                 }
             }
         }
+        let has_series = |path: &str| backups.catalog.series().iter().any(|it| it.path == path);
+        let newest = backups
+            .catalog
+            .series()
+            .iter()
+            .map(Series::newest)
+            .max_by_key(|it| it.time_ms);
+        if let Err(error) = backups.check_skipped(newest.expect("there is a series"), |it| {
+            !has_series(&it.path)
+        }) {
+            errors += &format!("\n{error:#}");
+        }
         ensure!(
             errors.is_empty(),
             "{restored} backups can be restored, but these cannot:{errors}"
         );
+        say!("all {restored} snapshots can be restored with their changes");
         Ok(())
     }
 }
@@ -91,11 +104,12 @@ async fn is_deleted(backups: &BackupSource, chain: Selected<'_>) -> Result<bool>
     Ok(!all.any(|it| it.path == chain.series.path && it.files.contains(chain.newest())))
 }
 
-/// What the marker of a snapshot says about it.
+/// What the marker of a snapshot says about it. Only `--verify` checks that.
 async fn describe(backups: &BackupSource, series: &Series, snapshot: &BackupFile) -> String {
-    let stored = match backups.marker(&series.path, snapshot).await {
-        Ok(Some(marker)) => marker.stored,
-        Ok(None) => return "written by release 0.2.0".into(),
+    let marker = backups.location.read_marker(&series.path, snapshot).await;
+    let Marker { stored, keys, .. } = match marker.and_then(|it| Marker::decode(&it, None)) {
+        Ok(Some(marker)) => marker,
+        Ok(None) => return "of release 0.2.0, not encrypted".into(),
         Err(error) => return format!("{error:#}"),
     };
     let compressed = if stored.compressed {
@@ -104,7 +118,11 @@ async fn describe(backups: &BackupSource, series: &Series, snapshot: &BackupFile
         ""
     };
     let not = if stored.encrypted { "" } else { "not " };
-    format!("{}{compressed}, {not}encrypted", BinaryBytes(stored.bytes))
+    let keys = String::from_iter(keys.iter().map(|it| format!(", {}", it.escape_debug())));
+    format!(
+        "{}{compressed}, {not}encrypted{keys}",
+        BinaryBytes(stored.bytes)
+    )
 }
 
 /// The members of a cluster are taken from its latest backup. That is good enough for a report, but not for pruning.

@@ -1,5 +1,6 @@
 //! `metastore snapshot prune`: carries out the decisions of [`Pruning`].
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
@@ -22,7 +23,7 @@ use crate::snapshot::keys::KeyFlags;
 pub(super) struct Prune {
     /// The --backup-url of the members
     url: String,
-    /// Keep every series that has a file younger than this, such as 168h
+    /// Keep every series that has a file younger than this, such as 168h for a week
     #[arg(long, value_name = "DURATION", value_parser = super::positive_duration)]
     older_than: Duration,
     /// Really delete. Without this, the command only shows what it would do
@@ -119,7 +120,8 @@ impl Prune {
     }
 }
 
-/// Those that were written last come first.
+/// The latest series of each member, and those that were written last first. A member has left its earlier series, for
+/// example in a rollback, and the operator may delete them.
 async fn successors<'a>(backups: &'a BackupSource, pruning: &Pruning) -> Vec<Successor<'a>> {
     let mut successors = Vec::new();
     for series in backups.catalog.series() {
@@ -138,6 +140,8 @@ async fn successors<'a>(backups: &'a BackupSource, pruning: &Pruning) -> Vec<Suc
         }
     }
     successors.sort_by_key(|it| -it.chain.newest().time_ms);
+    let mut members = BTreeSet::new();
+    successors.retain(|it| members.insert(it.chain.series.path.split('/').nth(1)));
     successors
 }
 

@@ -42,6 +42,10 @@ impl Save {
             "--",
         )?;
         let recipients = keys.recipients.as_ref();
+        ensure!(
+            recipients.is_some() || self.file.extension() != Some("age".as_ref()),
+            "the name ends in .age, but the snapshot would not be encrypted; add --recipients-file"
+        );
         let compresses = self
             .compression
             .map_or(recipients.is_some(), |it| it == "zstd");

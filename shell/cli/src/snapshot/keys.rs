@@ -77,7 +77,7 @@ impl RestoreKeys {
         let identities = self.identities.iter().map(|it| &**it as _);
         let mut plain = match decryptor.and_then(|it| it.decrypt(identities)) {
             Err(DecryptError::NoMatchingKeys) => bail!(
-                "no key in --identity-file decrypts it; add the key that was in use when it was written"
+                "no key in --identity-file decrypts it; add the key that was in use when it was written, which `snapshot list` shows for scheduled backups"
             ),
             other => other.context(DAMAGED)?,
         };

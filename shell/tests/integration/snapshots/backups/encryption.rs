@@ -71,9 +71,6 @@ async fn truncated_altered_swapped_and_planted_files_are_refused() {
     let expected = hash(&server, 0).await;
     server.kill();
     let read = |path: &String| fs::read(folder.path(path)).unwrap();
-    for path in files(&folder, "*").await {
-        assert!(!read(&path).windows(7).any(|it| it == b"secret-"), "{path}");
-    }
     let [.., one, two] = &files(&folder, "*.changes").await[..] else {
         panic!("too few files");
     };
@@ -137,15 +134,30 @@ async fn truncated_altered_swapped_and_planted_files_are_refused() {
         hash(&folder.restored(&format!("b {all}")).await, 0).await,
         expected
     );
+}
 
-    let cluster = two.split('/').nth(1).unwrap();
+#[tokio::test]
+async fn no_file_has_plain_data_and_none_passes_for_that_of_another_cluster() {
+    let folder = Folder::new();
+    protected_backups(&folder, "--backup-compression=none")
+        .await
+        .kill();
+    let paths = files(&folder, "*").await;
+    for path in &paths {
+        let bytes = fs::read(folder.path(path)).unwrap();
+        assert!(!bytes.windows(7).any(|it| it == b"secret-"), "{path}");
+    }
+    let cluster = paths[0].split('/').nth(1).unwrap();
     fs::rename(
         folder.path("b").join(cluster),
         folder.path("b/123456789abcdef0"),
     )
     .unwrap();
     for url in ["b", "b/123456789abcdef0"] {
-        folder.fails(&format!("snapshot restore {url} {all}"), "renamed or moved");
+        folder.fails(
+            &format!("snapshot restore {url} {KEYS_A}"),
+            "renamed or moved",
+        );
     }
 }
 
@@ -221,7 +233,7 @@ async fn a_bad_key_stops_the_start_and_is_not_printed() {
         ),
         ("recipients", path("missing"), "cannot read"),
         ("recipients", "/dev/null".into(), "has no key"),
-        ("recipients", String::new(), "expected the path"),
+        ("recipients", String::new(), "would be ignored"),
         ("hmac-key", path("short"), "at least 32"),
         ("hmac-key", path("a.pub"), "no key of age"),
     ] {
@@ -236,6 +248,67 @@ async fn a_bad_key_stops_the_start_and_is_not_printed() {
             assert!(!has("AGE-SECRET") && !has("password") && !server.has_identity());
         }
     }
+}
+
+#[test]
+fn a_key_that_would_be_ignored_is_an_error() {
+    let folder = Folder::new();
+    for (line, words) in [
+        ("backup-recipients-file:", "@ --config-file c"),
+        ("backup-recipient-file: r", "@ --config-file c"),
+        ("", "@ --config-file c --backup-hmac-key-file h"),
+        ("", "METASTORE_BACKUP_RECIPIENTS_FILE= @ --backup-url b"),
+        ("", "ETCD_BACKUP_RECIPIENTS=r @ --backup-url b"),
+    ] {
+        fs::write(folder.path("c"), format!("backup-url: b\n{line}")).unwrap();
+        let words = words.replace(
+            '@',
+            &format!("{} --check-config", program_under_test().display()),
+        );
+        let output = run_to_exit(&mut folder.command("env".as_ref(), &words));
+        assert!(
+            !output.status.success() && output.stderr.contains("would be ignored"),
+            "{words}: {output:?}"
+        );
+    }
+    fs::write(
+        folder.path("c"),
+        "backup-url: backup-hmac\n# backup-recipients-file: r",
+    )
+    .unwrap();
+    let mut check = folder.command(&program_under_test(), "--config-file c --check-config");
+    assert!(run_to_exit(&mut check).status.success());
+}
+
+#[tokio::test]
+async fn planted_names_and_missing_files_do_not_lead_to_an_older_state() {
+    let folder = Folder::new();
+    protected_backups(&folder, CHANGES).await.kill();
+    let planted = "20200101T000000.000Z-1-00000000-1-00000000-0.changes{,.verified}";
+    // The second folder stands for a former member.
+    let older = "mkdir -p ../../1/1; cp *.db* ../../1/1";
+    for script in [
+        format!("touch 0000000003-{planted}"),
+        format!("{older}; touch 0000000001-{planted}"),
+        format!("{older}; rm *.db"),
+        "rm *.changes.verified".into(),
+    ] {
+        fs::write(
+            folder.path("script"),
+            format!("rm -rf c; cp -r b c; cd c/*/*/*; {script}"),
+        )
+        .unwrap();
+        folder.run("bash".as_ref(), "-e script").await;
+        for command in ["restore c", "list c --verify"] {
+            folder.fails(
+                &format!("snapshot {command} --identity-file a.key"),
+                "is newer than what can be restored",
+            );
+        }
+    }
+    folder
+        .metastore(&format!("snapshot restore c --to-revision 1 {KEYS_A}"))
+        .await;
 }
 
 #[tokio::test]

@@ -132,18 +132,12 @@ async fn a_series_with_a_write_that_a_rollback_has_lost_stays() {
     }
     cluster.start();
     write_and_kill(&folder, &mut cluster, id).await;
+    // A series that the first member is about to abandon does continue it.
+    wait_for_snapshots(&folder, 2).await;
     cluster.members[..2]
         .iter_mut()
         .for_each(ServerProcess::kill);
-    // The series of the last member is the only one that has the lost write.
     let before = files_of(&folder, id).await;
-    for path in files(&folder, "*")
-        .await
-        .iter()
-        .filter(|it| !before.contains(it))
-    {
-        fs::remove_file(folder.path(path)).unwrap();
-    }
     for member in &mut cluster.members[..2] {
         member.wipe();
         copy_directory(&folder.path(member.name()), &member.data_dir());
