@@ -138,6 +138,14 @@ impl Catalog {
         for folder in folders {
             let files = verified(&folder.objects);
             let end = first_conflict(&files).unwrap_or(files.len());
+            // A name with an earlier state is not from this member, and must not make the series look old.
+            let end = files[..end]
+                .chunk_by(|a, b| {
+                    a.position.index <= b.position.index
+                        && a.position.revision <= b.position.revision
+                })
+                .next()
+                .map_or(0, <[_]>::len);
             let start = files[..end].iter().position(BackupFile::is_snapshot);
             skipped.extend(files_after(
                 folder,

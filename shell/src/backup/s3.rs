@@ -45,11 +45,13 @@ pub(super) fn open(path: &str) -> Result<Bucket> {
         );
     }
     // object_store 0.14.2 ignores these without a word.
-    for name in ["AWS_SSE_KMS_KEY_ID", "AWS_SSE_CUSTOMER_KEY_BASE64"] {
-        if variable(name).is_some() && variable("AWS_SERVER_SIDE_ENCRYPTION").is_none() {
-            tracing::warn!(
-                "{name} has no effect; set AWS_SERVER_SIDE_ENCRYPTION to aws:kms or sse-c"
-            );
+    let kind = std::env::var("AWS_SERVER_SIDE_ENCRYPTION").unwrap_or_default();
+    for (name, needed) in [
+        ("AWS_SSE_KMS_KEY_ID", "aws:kms"),
+        ("AWS_SSE_CUSTOMER_KEY_BASE64", "sse-c"),
+    ] {
+        if variable(name).is_some() && !kind.starts_with(needed) {
+            tracing::warn!("{name} has no effect; set AWS_SERVER_SIDE_ENCRYPTION to {needed}");
         }
     }
     let retry = RetryConfig {

@@ -6,7 +6,7 @@ use std::io::Write;
 use std::path::Path;
 use std::time::Instant;
 
-use anyhow::{Context, Result, anyhow, ensure};
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use chrono::TimeDelta;
 use metastore_core::backup::{
     BackupFile, Catalog, Folder, Object, RecoveryPoint, SelectError, Selected, Series, Skipped,
@@ -69,6 +69,7 @@ impl BackupSource {
             };
             is_wanted && (series.is_none() || it.path == selected.series.path)
         })?;
+        self.check_gap(selected, point, series.is_some())?;
         if let RecoveryPoint::Time { .. } = point {
             self.compare_clocks(selected).await?;
         }
@@ -94,6 +95,50 @@ impl BackupSource {
                 restored.position.revision
             );
             say!("note: {name} is skipped, because it or its .verified file is missing");
+        }
+        Ok(())
+    }
+
+    /// Only the next file of a series shows that the selected one was the last before the recovery point.
+    fn check_gap(
+        &self,
+        selected: Selected<'_>,
+        point: RecoveryPoint,
+        is_named: bool,
+    ) -> Result<()> {
+        let (last, path) = (selected.newest(), &selected.series.path);
+        let (time, revision) = (names::time(last), last.position.revision);
+        let next = selected
+            .series
+            .files
+            .iter()
+            .find(|it| it.number > last.number);
+        if next.is_some_and(|it| it.number - 1 == last.number) {
+            return Ok(());
+        }
+        let all = self
+            .catalog
+            .series()
+            .iter()
+            .filter(|it| !is_named || it.path == *path);
+        let went_on = all.map(Series::newest).any(|it| {
+            it.position.index > last.position.index && it.position.digest != last.position.digest
+        }) || self
+            .catalog
+            .skipped_after(*last)
+            .any(|it| !it.is_unfinished && (!is_named || it.path == *path));
+        match point {
+            RecoveryPoint::Time { .. } if went_on && next.is_some() => bail!(
+                "the files after number {} are missing in ./{path}, so the state at --to-time is unknown. Put them back, or take the state of {time:?} with --to-revision {revision}",
+                last.number
+            ),
+            RecoveryPoint::Time { .. } if went_on => say!(
+                "warning: this series ends at {time:?}, and no other has a later state before --to-time; any writes in between are lost"
+            ),
+            RecoveryPoint::Revision(wanted) if went_on && wanted == revision => say!(
+                "warning: no usable file follows that of {time:?}, so users, leases and the authentication setting are as of that time"
+            ),
+            _ => {}
         }
         Ok(())
     }

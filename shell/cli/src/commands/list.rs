@@ -60,6 +60,17 @@ impl List {
             {
                 errors += &format!("\n{error:#}");
             }
+            for [before, after] in series
+                .files
+                .array_windows()
+                .filter(|[a, b]| b.number - a.number > 1)
+            {
+                say!(
+                    "note: {url} has no files between the numbers {} and {}",
+                    before.number,
+                    after.number
+                );
+            }
             for (age, files) in series.chains().rev().enumerate() {
                 let selected = Selected { series, files };
                 let result = backups.verify(selected).await;

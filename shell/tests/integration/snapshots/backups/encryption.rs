@@ -1,6 +1,7 @@
 //! Compressed, encrypted and authenticated backups.
 
 use age::secrecy::ExposeSecret;
+use metastore_server::tooling::backup_names as names;
 
 use super::*;
 
@@ -287,18 +288,21 @@ async fn planted_names_and_missing_files_do_not_lead_to_an_older_state() {
     let planted = "20200101T000000.000Z-1-00000000-1-00000000-0.changes{,.verified}";
     // The second folder stands for a former member.
     let older = "mkdir -p ../../1/1; cp *.db* ../../1/1";
-    for script in [
-        format!("touch 0000000003-{planted}"),
-        format!("{older}; touch 0000000001-{planted}"),
-        format!("{older}; rm *.db"),
-        "rm *.changes.verified".into(),
-    ] {
+    let tamper = async |script: &str| {
         fs::write(
             folder.path("script"),
             format!("rm -rf c; cp -r b c; cd c/*/*/*; {script}"),
         )
         .unwrap();
         folder.run("bash".as_ref(), "-e script").await;
+    };
+    for script in [
+        format!("touch 0000000003-{planted}"),
+        format!("{older}; touch 0000000001-{planted}"),
+        format!("{older}; rm *.db"),
+        "rm *.changes.verified".into(),
+    ] {
+        tamper(&script).await;
         for command in ["restore c", "list c --verify"] {
             folder.fails(
                 &format!("snapshot {command} --identity-file a.key"),
@@ -306,9 +310,31 @@ async fn planted_names_and_missing_files_do_not_lead_to_an_older_state() {
             );
         }
     }
-    folder
+    let output = folder
         .metastore(&format!("snapshot restore c --to-revision 1 {KEYS_A}"))
         .await;
+    assert!(
+        output.contains("warning: no usable file follows"),
+        "{output}"
+    );
+
+    tamper(&format!(
+        "{older}; for it in *.db*; do touch 1${{it:1}}; done"
+    ))
+    .await;
+    let output = folder
+        .metastore(&format!("snapshot restore c --name n {KEYS_A}"))
+        .await;
+    assert!(output.contains("restored revision 4 "), "{output}");
+
+    tamper("rm 0000000002-*").await;
+    let name = files(&folder, "0000000002-*").await.remove(0);
+    let file = names::parse_object(name.rsplit('/').next().unwrap()).unwrap();
+    let time = names::time(file.file());
+    folder.fails(
+        &format!("snapshot restore c --name m --to-time {time:?} {KEYS_A}"),
+        "after number 1 are missing",
+    );
 }
 
 #[tokio::test]
