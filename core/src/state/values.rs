@@ -46,7 +46,7 @@ impl State {
     /// Takes a record that [`State::missing_values`] has asked for, with its value.
     pub(crate) fn supply(&mut self, record: Record, purpose: Purpose) {
         match purpose {
-            Purpose::Compare(bytes) => self.compared.get_or_insert_default().insert(&record, bytes),
+            Purpose::Compare => self.compared.get_or_insert_default().insert(&record),
             _ => self.kv.replace(record),
         }
     }

@@ -16,6 +16,11 @@ use crate::mvcc::{INLINE_BYTES_MAX, Record, View};
 /// # Errors
 /// If the total cost exceeds the limit.
 pub(super) fn holds(view: &View, compare: &Compare, work: &mut Work) -> Result<bool, KvError> {
+    if let Some(compared) = &mut work.compared
+        && compare.target == CompareTarget::Value as i32
+    {
+        compared.begin(given_value(compare));
+    }
     let mut exists = false;
     for record in view.newest_retained(KeyRange::new(&compare.key, &compare.range_end)) {
         work.add(scan_cost(record, compare, work.counts_whole_values))?;

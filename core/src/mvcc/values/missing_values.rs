@@ -5,6 +5,7 @@
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use metastore_proto::etcdserverpb::compare::CompareTarget;
 use metastore_proto::etcdserverpb::range_request::SortTarget;
@@ -30,8 +31,8 @@ pub(crate) struct MissingValues {
 /// What an entry needs values for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Purpose {
-    /// A compare needs this many of their first bytes.
-    Compare(usize),
+    /// A compare needs their order.
+    Compare,
     /// Puts with `ignore_value` write them again.
     Rewrite,
     /// Only the response needs them.
@@ -40,52 +41,63 @@ pub(crate) enum Purpose {
     OversizeResponse,
 }
 
-/// The beginnings of the evicted values that an entry compares. Whole values would not do, because one cheap compare may
-/// cover a range that is larger than memory.
+/// How the evicted values that an entry compares are ordered. The values themselves might not fit into memory.
 #[derive(Debug, Default)]
 pub(crate) struct ComparedValues {
-    prefixes: BTreeMap<Position, Box<[u8]>>,
-    /// The total length of the values that were read for them.
+    /// The values in the entry's compares, numbered from 1.
+    given: BTreeMap<Arc<[u8]>, usize>,
+    /// That of the last compare, with its number.
+    current: (Arc<[u8]>, usize),
+    orders: BTreeMap<usize, BTreeMap<Position, Ordering>>,
+    /// The total length of the values that were read for `orders`.
     read_bytes: usize,
+    /// The total length of those that the present trial of the entry has used. The limit on its work bounds this.
+    used_bytes: usize,
     /// What the last failed call of `order` has lacked.
     pub(crate) missing: Option<MissingValues>,
 }
 
 impl ComparedValues {
-    /// Keeps the first `bytes` of a loaded value.
-    pub(crate) fn insert(&mut self, record: &Record, bytes: usize) {
-        let prefix = &record.value()[..record.value_len().min(bytes)];
-        self.read_bytes += record.value_len();
-        self.prefixes.insert(record.position(), prefix.into());
+    /// Begins a compare with this value.
+    pub(crate) fn begin(&mut self, given: &[u8]) {
+        let (given, next) = (Arc::<[u8]>::from(given), self.given.len() + 1);
+        let number = *self.given.entry(Arc::clone(&given)).or_insert(next);
+        self.current = (given, number);
     }
 
-    /// How the value of `record` compares with `given`. `rest` has this record and those that are compared after it.
+    /// Takes a loaded value that the last compare has lacked.
+    pub(crate) fn insert(&mut self, record: &Record) {
+        let (given, number) = &self.current;
+        self.read_bytes += record.value_len();
+        let orders = self.orders.entry(*number).or_default();
+        orders.insert(record.position(), record.value().cmp(given));
+    }
+
+    /// How the value of `record` compares with the given one. `rest` has this record and those that are compared after it.
     pub(crate) fn order<'a>(
         &mut self,
         record: &Record,
-        given: &[u8],
         rest: impl Iterator<Item = &'a Record>,
     ) -> Result<Ordering, KvError> {
-        let bytes = given.len() + 1;
-        let prefix = |it: &Record| {
-            self.prefixes
-                .get(&it.position())
-                .filter(|known| known.len() >= it.value_len().min(bytes))
-        };
-        if let Some(prefix) = prefix(record) {
-            return Ok(prefix[..].cmp(given));
+        let orders = self.orders.get(&self.current.1);
+        let known = |it: &Record| orders?.get(&it.position());
+        if let Some(order) = known(record) {
+            self.used_bytes += record.value_len();
+            return Ok(*order);
         }
-        // A compare ends at its first mismatch. Doubling keeps both the rounds and the unnecessary reads few.
+        // A compare ends at its first mismatch. Reading at most twice what is used keeps both the rounds and the unnecessary
+        // reads few.
+        let ahead_bytes = (2 * self.used_bytes).saturating_sub(self.read_bytes);
         let mut taken_bytes = 0;
         let is_affordable = |it: &&Record| {
             let before = taken_bytes;
             taken_bytes += it.value_len();
-            before <= self.read_bytes
+            before <= ahead_bytes
         };
-        let missing = rest.filter(|it| it.is_evicted() && prefix(it).is_none());
+        let missing = rest.filter(|it| it.is_evicted() && known(it).is_none());
         self.missing = Some(MissingValues {
             records: missing.take_while(is_affordable).cloned().collect(),
-            purpose: Purpose::Compare(bytes),
+            purpose: Purpose::Compare,
         });
         Err(KvError::Unreadable)
     }
@@ -119,6 +131,9 @@ impl Store {
         work: &mut Work,
     ) -> Option<MissingValues> {
         let (with_response, mut response_bytes) = (response_bytes_max.is_some(), 0);
+        if let Some(compared) = &mut work.compared {
+            compared.used_bytes = 0;
+        }
         let Ok(operations) = self
             .view
             .operations(request, work, &|put| self.check_put(put))

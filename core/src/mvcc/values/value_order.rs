@@ -31,7 +31,7 @@ pub(crate) fn compare(
         _ if !record.is_evicted() => Ok(record.value().cmp(given)),
         Some(compared) => {
             let rest = KeyRange::new(record.key(), range_end);
-            compared.order(record, given, view.newest_retained(rest))
+            compared.order(record, view.newest_retained(rest))
         }
         None => Ok(work.load(view, record)?.value().cmp(given)),
     }

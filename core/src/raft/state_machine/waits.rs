@@ -198,9 +198,9 @@ impl StateMachine {
             for (record, evicted) in batch.into_iter().zip(evicted) {
                 match (record.is_evicted(), purpose) {
                     // The compare may end before it reaches this value.
-                    (true, Purpose::Compare(_)) if record.position() != first => return Ok(()),
+                    (true, Purpose::Compare) if record.position() != first => return Ok(()),
                     (true, _) => return Err(record),
-                    (false, Purpose::Compare(_)) => {}
+                    (false, Purpose::Compare) => {}
                     (false, _) => loaded.push(evicted),
                 }
                 self.data.borrow_mut().state.supply(record, purpose);

@@ -157,3 +157,61 @@ async fn a_sort_by_values_in_files_takes_little_memory_for_each_key() {
     let grown = peak_bytes(&server).saturating_sub(before);
     assert!(grown < 64 * KEYS, "{grown}");
 }
+
+#[tokio::test]
+#[ignore = "takes over ten seconds of CPU time, so CI runs it"]
+async fn compares_neither_keep_values_nor_read_far_ahead() {
+    let server = start_with(0).await;
+    let (mut kv, client) = (
+        server.connect().await.kv,
+        JsonClient::new(&server.client_url()),
+    );
+    let key = |number: usize| format!("k{number:04}");
+    for number in 0..2048 {
+        kv.put(PutRequest {
+            key: key(number).into(),
+            value: vec![0; 50_000],
+            ..PutRequest::default()
+        })
+        .await
+        .unwrap();
+    }
+    client.ok("Defragment", json!({})).await;
+    let process = format!("/proc/{}", server.pid());
+    let read_bytes = || {
+        let text = std::fs::read_to_string(format!("{process}/io")).unwrap();
+        text.split_whitespace()
+            .nth(1)
+            .unwrap()
+            .parse::<usize>()
+            .unwrap()
+    };
+    let compare = |from, to, result| {
+        let (from, to, value) = (
+            bytes(&key(from)),
+            bytes(&key(to)),
+            bytes(&"v".repeat(50_000)),
+        );
+        json!({"request_txn": {"compare": [{"key": from, "range_end": to, "target": "VALUE", "result": result, "value": value}]}})
+    };
+    let put = json!({"request_put": {"key": bytes("z")}});
+    std::fs::write(format!("{process}/clear_refs"), "5").unwrap();
+    let (peak, read) = (peak_bytes(&server), read_bytes());
+    // Each of these ends at its first key.
+    let failing = (0..11).map(|it| compare(1 << it, 2 << it, "EQUAL"));
+    client
+        .ok(
+            "Txn",
+            json!({"success": Vec::from_iter(failing.chain([put.clone()]))}),
+        )
+        .await;
+    let read = read_bytes() - read;
+    client
+        .ok("Txn", json!({"success": [compare(0, 1200, "LESS"), put]}))
+        .await;
+    let grown = peak_bytes(&server).saturating_sub(peak);
+    assert!(
+        read < 30 << 20 && grown < 30 << 20,
+        "{read} read, {grown} more memory"
+    );
+}
