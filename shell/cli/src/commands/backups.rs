@@ -67,9 +67,9 @@ impl BackupSource {
                 RecoveryPoint::Time { time_ms, .. } => it.file.time_ms <= time_ms,
                 RecoveryPoint::Revision(_) => false,
             };
-            is_wanted && (series.is_none() || it.path == selected.series.path)
+            is_wanted && (series.is_none() || is_of(it, selected.series))
         })?;
-        self.check_gap(selected, point, series.is_some())?;
+        self.check_gap(selected, point, series.is_some()).await?;
         if let RecoveryPoint::Time { .. } = point {
             self.compare_clocks(selected).await?;
         }
@@ -100,7 +100,7 @@ impl BackupSource {
     }
 
     /// Only the next file of a series shows that the selected one was the last before the recovery point.
-    fn check_gap(
+    async fn check_gap(
         &self,
         selected: Selected<'_>,
         point: RecoveryPoint,
@@ -113,7 +113,9 @@ impl BackupSource {
             .files
             .iter()
             .find(|it| it.number > last.number);
-        if next.is_some_and(|it| it.number - 1 == last.number) {
+        if let Some(next) = next.filter(|it| it.number - 1 == last.number)
+            && self.are_neighbours(path, last, next).await?
+        {
             return Ok(());
         }
         let all = self
@@ -126,10 +128,10 @@ impl BackupSource {
         }) || self
             .catalog
             .skipped_after(*last)
-            .any(|it| !it.is_unfinished && (!is_named || it.path == *path));
+            .any(|it| !it.is_unfinished && (!is_named || is_of(it, selected.series)));
         match point {
             RecoveryPoint::Time { .. } if went_on && next.is_some() => bail!(
-                "the files after number {} are missing in ./{path}, so the state at --to-time is unknown. Put them back, or take the state of {time:?} with --to-revision {revision}",
+                "the files after number {} are missing or not authentic in ./{path}, so the state at --to-time is unknown. Put them back, or take the state of {time:?} with --to-revision {revision}",
                 last.number
             ),
             RecoveryPoint::Time { .. } if went_on => say!(
@@ -141,6 +143,24 @@ impl BackupSource {
             _ => {}
         }
         Ok(())
+    }
+
+    /// With a key, a name counts only if its marker proves it.
+    async fn are_neighbours(
+        &self,
+        series: &str,
+        one: &BackupFile,
+        other: &BackupFile,
+    ) -> Result<bool> {
+        if self.keys.hmac.is_none() {
+            return Ok(true);
+        }
+        let name = format!("{series}{}", names::of_file(one));
+        let one = self.marker(series, one).await.context(name)?;
+        let other = self.marker(series, other).await.unwrap_or(None);
+        Ok(one
+            .zip(other)
+            .is_some_and(|(one, other)| one.folder() == other.folder()))
     }
 
     /// The catalog cannot detect a clock that was always wrong, because the files are still in order. The storage has
@@ -352,6 +372,11 @@ impl BackupSource {
             has_hmac,
         })
     }
+}
+
+/// A series may be in several folders, because anybody can copy its beginning.
+pub(super) fn is_of(skipped: &Skipped, series: &Series) -> bool {
+    skipped.path == series.path || skipped.path.contains(&series.name) || skipped.path.is_empty()
 }
 
 /// A stored file that agrees with its marker.

@@ -7,7 +7,7 @@ use indicatif::BinaryBytes;
 use metastore_core::backup::{BackupFile, Catalog, Folder, Selected, Series};
 use metastore_server::tooling::{Marker, backup_names as names};
 
-use super::backups::BackupSource;
+use super::backups::{BackupSource, is_of};
 use crate::snapshot::keys::KeyFlags;
 use crate::snapshot::progress::check_signals;
 
@@ -56,8 +56,7 @@ impl List {
         let (mut errors, mut restored) = (String::new(), 0);
         for series in backups.catalog.series() {
             let url = format!("{}/{}", self.url.trim_end_matches('/'), series.path);
-            if let Err(error) = backups.check_skipped(series.newest(), |it| it.path == series.path)
-            {
+            if let Err(error) = backups.check_skipped(series.newest(), |it| is_of(it, series)) {
                 errors += &format!("\n{error:#}");
             }
             for [before, after] in series
@@ -88,6 +87,9 @@ impl List {
             }
         }
         let has_series = |path: &str| backups.catalog.series().iter().any(|it| it.path == path);
+        for folder in backups.folders.iter().filter(|it| !has_series(&it.path)) {
+            say!("warning: nothing in ./{} can be restored", folder.path);
+        }
         let newest = backups
             .catalog
             .series()

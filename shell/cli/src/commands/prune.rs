@@ -11,7 +11,7 @@ use metastore_core::backup::{Folder, Kept, Object, Pruning, Selected};
 use metastore_proto::etcdserverpb::MemberListRequest;
 use metastore_server::tooling::backup_names as names;
 
-use super::backups::BackupSource;
+use super::backups::{BackupSource, is_of};
 use super::connection::ClusterFlags;
 use crate::snapshot::keys::KeyFlags;
 
@@ -132,9 +132,12 @@ async fn successors<'a>(backups: &'a BackupSource, pruning: &Pruning) -> Vec<Suc
                 .next_back()
                 .expect("a series has a snapshot");
             let marker = backups.marker(&series.path, &files[0]).await;
+            let is_whole = backups.check_skipped(series.newest(), |it| is_of(it, series));
             successors.push(Successor {
                 chain: Selected { series, files },
-                continues: marker.map(|it| it.unwrap_or_default().continues),
+                continues: is_whole
+                    .and(marker)
+                    .map(|it| it.unwrap_or_default().continues),
                 is_restored: false,
             });
         }

@@ -327,14 +327,26 @@ async fn planted_names_and_missing_files_do_not_lead_to_an_older_state() {
         .await;
     assert!(output.contains("restored revision 4 "), "{output}");
 
-    tamper("rm 0000000002-*").await;
     let name = files(&folder, "0000000002-*").await.remove(0);
-    let file = names::parse_object(name.rsplit('/').next().unwrap()).unwrap();
-    let time = names::time(file.file());
-    folder.fails(
-        &format!("snapshot restore c --name m --to-time {time:?} {KEYS_A}"),
-        "after number 1 are missing",
-    );
+    let [_, cluster, member, series, name] = Vec::from_iter(name.split('/'))[..] else {
+        panic!("{name}");
+    };
+    let time = names::time(names::parse_object(name).unwrap().file());
+    let restore =
+        format!("snapshot restore c --name m --series {series} --to-time {time:?} {KEYS_A}");
+    let copy = format!("../../../x/{cluster}/{member}/{series}");
+    let stand_in = "for it in 0000000003-*; do touch ${it/3/2}; done";
+    for (script, error) in [
+        ("rm 0000000002-*".into(), "after number 1 are missing"),
+        (format!("rm 0000000002-*; {stand_in}"), "not authentic"),
+        (
+            format!("mkdir -p {copy}; cp *.db* {copy}; touch 0000000001-{planted}"),
+            "is newer",
+        ),
+    ] {
+        tamper(&script).await;
+        folder.fails(&restore, error);
+    }
 }
 
 #[tokio::test]
