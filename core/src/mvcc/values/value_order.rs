@@ -2,7 +2,6 @@
 //!
 //! The sort is a most-significant-digit radix sort. It orders the records by where each value departs from the first one, and by
 //! a window from there on. It then does the same with each group of ties. So equal values are read only once.
-//! That takes memory for each record, so many records are sorted in runs, which are read once more to be merged.
 
 use std::cmp::Ordering;
 
@@ -15,9 +14,6 @@ use crate::sizes::Size;
 
 /// The memory of all windows of one pass, in bytes.
 const WINDOWS_BYTES: usize = 4 << 20;
-
-/// A record takes about this many bytes besides its window, so a run is as long as the windows allow with this width.
-const RECORD_BYTES: usize = 128;
 
 /// How the value of `record` compares with `given`. The keys up to `range_end` are compared next.
 pub(crate) fn compare(
@@ -42,42 +38,27 @@ pub(crate) fn needs_files(records: &[&Record]) -> bool {
     records.iter().any(|it| it.is_evicted())
 }
 
-/// Sorts `records` by value. Equal ones keep their order.
-pub(crate) fn sort(
-    view: &View,
-    records: &mut [&Record],
-    descending: bool,
-    work: &mut Work,
-) -> Result<(), KvError> {
-    let length = (Size::SortWindowsBytes.or(WINDOWS_BYTES) / RECORD_BYTES).max(4);
-    for run in records.chunks_mut(length) {
-        sort_run(view, run, descending, work)?;
-    }
-    if records.len() <= length {
-        return Ok(());
-    }
-    let runs = records.to_vec();
-    // The first unmerged record of each run, with its index in `runs`. The next one to be merged is the last.
-    let mut heads = Vec::<(Record, usize)>::new();
-    let mut unloaded = Vec::from_iter((0..runs.len()).step_by(length));
-    for merged in records {
-        for at in unloaded.drain(..) {
-            let head = work.load(view, runs[at])?;
-            let place = heads.partition_point(|(other, other_at)| {
-                let order = other.value().cmp(head.value());
-                let order = if descending { order.reverse() } else { order };
-                order.then(other_at.cmp(&at)).is_gt()
-            });
-            heads.insert(place, (head, at));
-        }
-        let (_, at) = heads.pop().expect("a record is unmerged");
-        *merged = runs[at];
-        unloaded.extend(Some(at + 1).filter(|next| next % length != 0 && *next < runs.len()));
-    }
-    Ok(())
+/// Where a value departs from the pivot. It is small, because a full store needs one for each key.
+struct Departure {
+    side: Ordering,
+    shared: u32,
+    /// The place of the record in its span, and of its window.
+    index: u32,
+    window_len: u32,
 }
 
-fn sort_run(
+impl Departure {
+    fn key<'a>(&self, windows: &'a [u8], stride: usize) -> (Ordering, u32, &'a [u8]) {
+        let Self { side, shared, .. } = *self;
+        // On either side, a value is the closer to the pivot the more it shares with it.
+        let rank = if side.is_gt() { !shared } else { shared };
+        let window = &windows[self.index as usize * stride..];
+        (side, rank, &window[..self.window_len as usize])
+    }
+}
+
+/// Sorts `records` by value. Equal ones keep their order.
+pub(crate) fn sort(
     view: &View,
     records: &mut [&Record],
     descending: bool,
@@ -91,26 +72,45 @@ fn sort_run(
             .div_ceil(span.len());
         let pivot = work.load(view, records[span.start])?;
         let pivot = &pivot.value()[offset..];
-        let mut windows = Vec::with_capacity(span.len());
-        for record in &records[span.clone()] {
+        let unsorted = records[span.clone()].to_vec();
+        let longest = unsorted.iter().map(|it| it.value_len() - offset).max();
+        let stride = width.min(longest.unwrap_or(0));
+        let mut windows = Vec::with_capacity(stride * span.len());
+        let mut departures = Vec::with_capacity(span.len());
+        for (record, index) in unsorted.iter().zip(0..) {
             let loaded = work.load(view, record)?;
             let rest = &loaded.value()[offset..];
             let shared = pivot.iter().zip(rest).take_while(|(a, b)| a == b).count();
             let side = rest.get(shared).cmp(&pivot.get(shared));
-            // On either side, a value is the closer to the pivot the more it shares with it.
-            let rank = if side.is_gt() { !shared } else { shared };
-            let window = rest[shared..rest.len().min(shared + width)].to_vec();
-            windows.push(((side, rank, window, shared), *record));
+            let window = &rest[shared..rest.len().min(shared + width)];
+            windows.resize(index as usize * stride, 0);
+            windows.extend_from_slice(window);
+            let [shared, window_len] =
+                [shared, window.len()].map(|it| u32::try_from(it).expect("a value is below 4 GiB"));
+            departures.push(Departure {
+                side,
+                shared,
+                index,
+                window_len,
+            });
         }
-        windows.sort_by(|(a, _), (b, _)| if descending { b.cmp(a) } else { a.cmp(b) });
+        let key = |it: &Departure| it.key(&windows, stride);
+        // A stable sort would need more memory.
+        departures.sort_unstable_by(|a, b| {
+            let order = key(a).cmp(&key(b));
+            let order = if descending { order.reverse() } else { order };
+            order.then(a.index.cmp(&b.index))
+        });
         let mut next = span.start;
-        for group in windows.chunk_by(|(a, _), (b, _)| a == b) {
-            let (.., window, shared) = &group[0].0;
-            if group.len() > 1 && window.len() == width {
-                ties.push((next..next + group.len(), offset + shared + width));
+        for group in departures.chunk_by(|a, b| key(a) == key(b)) {
+            if group.len() > 1 && group[0].window_len as usize == width {
+                ties.push((
+                    next..next + group.len(),
+                    offset + group[0].shared as usize + width,
+                ));
             }
-            for (_, record) in group {
-                records[next] = record;
+            for departure in group {
+                records[next] = unsorted[departure.index as usize];
                 next += 1;
             }
         }
