@@ -70,7 +70,10 @@ impl BackupSource {
             is_wanted && (series.is_none() || is_of(it, selected.series))
         })?;
         self.check_gap(selected, point, series.is_some()).await?;
-        if let RecoveryPoint::Time { .. } = point {
+        if let RecoveryPoint::Time { time_ms, .. } = point {
+            if series.is_none() {
+                self.warn_of_other_gaps(selected, time_ms).await;
+            }
             self.compare_clocks(selected).await?;
         }
         Ok(selected)
@@ -123,7 +126,7 @@ impl BackupSource {
             .series()
             .iter()
             .filter(|it| !is_named || it.path == *path);
-        let went_on = all.map(Series::newest).any(|it| {
+        let went_on = all.flat_map(|it| &it.files).any(|it| {
             it.position.index > last.position.index && it.position.digest != last.position.digest
         }) || self
             .catalog
@@ -143,6 +146,27 @@ impl BackupSource {
             _ => {}
         }
         Ok(())
+    }
+
+    /// The selected series may have paused while another one, which has lost its files, had a later state.
+    async fn warn_of_other_gaps(&self, selected: Selected<'_>, time_ms: i64) {
+        for Series { path, files, .. } in self.catalog.series() {
+            let around = |[before, after]: &&[BackupFile; 2]| {
+                (before.time_ms..after.time_ms).contains(&time_ms)
+            };
+            if let Some([before, after]) = files.array_windows().rfind(around)
+                && *path != selected.series.path
+                && (after.number - before.number > 1
+                    || !self
+                        .are_neighbours(path, before, after)
+                        .await
+                        .unwrap_or(false))
+            {
+                say!(
+                    "warning: the files around --to-time are missing or not authentic in ./{path}, and may have had a later state"
+                );
+            }
+        }
     }
 
     /// With a key, a name counts only if its marker proves it.

@@ -281,28 +281,32 @@ fn a_key_that_would_be_ignored_is_an_error() {
     assert!(run_to_exit(&mut check).status.success());
 }
 
+const PLANTED: &str = "20200101T000000.000Z-1-00000000-1-00000000-0.changes{,.verified}";
+
+/// Copies the backups to `c`, and runs a script in their only series.
+async fn tamper(folder: &Folder, script: &str) {
+    fs::write(
+        folder.path("script"),
+        format!("rm -rf c; cp -r b c; cd c/*/*/*; {script}"),
+    )
+    .unwrap();
+    folder.run("bash".as_ref(), "-e script").await;
+}
+
 #[tokio::test]
 async fn planted_names_and_missing_files_do_not_lead_to_an_older_state() {
     let folder = Folder::new();
     protected_backups(&folder, CHANGES).await.kill();
-    let planted = "20200101T000000.000Z-1-00000000-1-00000000-0.changes{,.verified}";
+
     // The second folder stands for a former member.
     let older = "mkdir -p ../../1/1; cp *.db* ../../1/1";
-    let tamper = async |script: &str| {
-        fs::write(
-            folder.path("script"),
-            format!("rm -rf c; cp -r b c; cd c/*/*/*; {script}"),
-        )
-        .unwrap();
-        folder.run("bash".as_ref(), "-e script").await;
-    };
     for script in [
-        format!("touch 0000000003-{planted}"),
-        format!("{older}; touch 0000000001-{planted}"),
+        format!("touch 0000000003-{PLANTED}"),
+        format!("{older}; touch 0000000001-{PLANTED}"),
         format!("{older}; rm *.db"),
         "rm *.changes.verified".into(),
     ] {
-        tamper(&script).await;
+        tamper(&folder, &script).await;
         for command in ["restore c", "list c --verify"] {
             folder.fails(
                 &format!("snapshot {command} --identity-file a.key"),
@@ -318,15 +322,21 @@ async fn planted_names_and_missing_files_do_not_lead_to_an_older_state() {
         "{output}"
     );
 
-    tamper(&format!(
-        "{older}; for it in *.db*; do touch 1${{it:1}}; done"
-    ))
+    tamper(
+        &folder,
+        &format!("{older}; for it in *.db*; do touch 1${{it:1}}; done"),
+    )
     .await;
     let output = folder
         .metastore(&format!("snapshot restore c --name n {KEYS_A}"))
         .await;
     assert!(output.contains("restored revision 4 "), "{output}");
+}
 
+#[tokio::test]
+async fn a_gap_at_the_time_of_a_restore_cannot_be_hidden() {
+    let folder = Folder::new();
+    protected_backups(&folder, CHANGES).await.kill();
     let name = files(&folder, "0000000002-*").await.remove(0);
     let [_, cluster, member, series, name] = Vec::from_iter(name.split('/'))[..] else {
         panic!("{name}");
@@ -335,18 +345,29 @@ async fn planted_names_and_missing_files_do_not_lead_to_an_older_state() {
     let restore =
         format!("snapshot restore c --name m --series {series} --to-time {time:?} {KEYS_A}");
     let copy = format!("../../../x/{cluster}/{member}/{series}");
+    let as_if_idle = "touch 0000000099-$(ls | tail -1 | cut -d- -f2-4)-99-$(ls | head -1 | cut -d- -f6-){,.verified}";
     let stand_in = "for it in 0000000003-*; do touch ${it/3/2}; done";
     for (script, error) in [
         ("rm 0000000002-*".into(), "after number 1 are missing"),
         (format!("rm 0000000002-*; {stand_in}"), "not authentic"),
+        (format!("rm 0000000002-*; {as_if_idle}"), "are missing"),
         (
-            format!("mkdir -p {copy}; cp *.db* {copy}; touch 0000000001-{planted}"),
+            format!("mkdir -p {copy}; cp *.db* {copy}; touch 0000000001-{PLANTED}"),
             "is newer",
         ),
     ] {
-        tamper(&script).await;
+        tamper(&folder, &script).await;
         folder.fails(&restore, error);
     }
+    tamper(
+        &folder,
+        "mkdir -p ../../1/1; cp * ../../1/1; rm ../../1/1/0000000002-*",
+    )
+    .await;
+    let output = folder
+        .metastore(&restore.replace(&format!("--series {series}"), ""))
+        .await;
+    assert!(output.contains("may have had a later state"), "{output}");
 }
 
 #[tokio::test]
