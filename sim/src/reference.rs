@@ -17,8 +17,9 @@ use metastore_checkers::memberships::Configuration;
 use metastore_core::api::command::{Command, Request};
 use metastore_core::api::error::{ApplyError, KvError, RequestError};
 use metastore_core::api::response::CommandResponse;
-use metastore_core::raft::replica::{Replica, command_of};
+use metastore_core::raft::replica::Replica;
 use metastore_core::raft::types::Entry;
+use metastore_core::raft::types::command_of;
 use metastore_core::state::whole::WholeState;
 use metastore_model::Error;
 

@@ -1,10 +1,7 @@
 //! A state machine without raft, for the simulator.
 
-use openraft::EntryPayload;
-
 use super::state_machine::StateMachineData;
-use super::types::{Entry, StoredMembership};
-use crate::api::command::Command;
+use super::types::{Entry, StoredMembership, command_of};
 use crate::api::error::ApplyError;
 use crate::api::response::CommandResponse;
 use crate::state::State;
@@ -44,13 +41,5 @@ impl Replica {
     /// The last membership that was applied.
     pub fn membership(&self) -> &StoredMembership {
         &self.0.membership
-    }
-}
-
-/// The command in an entry. Blank and membership entries have none.
-pub fn command_of(entry: &Entry) -> Option<&Command> {
-    match &entry.payload {
-        EntryPayload::Normal(command) => Some(command),
-        EntryPayload::Blank | EntryPayload::Membership(_) => None,
     }
 }

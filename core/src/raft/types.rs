@@ -158,6 +158,14 @@ pub(crate) fn log_ids(append: &Append) -> impl Iterator<Item = LogId> {
 }
 
 /// The command in an entry.
+/// The command in an entry. Blank and membership entries have none.
+pub fn command_of(entry: &Entry) -> Option<&Command> {
+    match &entry.payload {
+        EntryPayload::Normal(command) => Some(command),
+        EntryPayload::Blank | EntryPayload::Membership(_) => None,
+    }
+}
+
 #[cfg(test)]
 pub(crate) fn command_in(entry: &mut Entry) -> Option<&mut Command> {
     match &mut entry.payload {

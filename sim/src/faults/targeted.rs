@@ -9,8 +9,8 @@ use madsim::task::spawn_local;
 use madsim::time::sleep;
 use metastore_core::api::command::{Command, Request};
 use metastore_core::raft::MessageKind;
-use metastore_core::raft::replica::command_of;
 use metastore_core::raft::types::Entry;
+use metastore_core::raft::types::command_of;
 
 use crate::clients::client::Client;
 use crate::cluster::network::Route;

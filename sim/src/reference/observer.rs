@@ -14,8 +14,8 @@ use metastore_core::member::admission::{
 use metastore_core::member::{Input, Member, Output};
 use metastore_core::raft::disk_op::DiskOp;
 use metastore_core::raft::layout;
-use metastore_core::raft::replica::command_of;
 use metastore_core::raft::types::Entry;
+use metastore_core::raft::types::command_of;
 use metastore_core::state::published::Published;
 use metastore_core::storage::wal::Record;
 use metastore_model::Error;

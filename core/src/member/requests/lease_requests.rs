@@ -9,6 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use metastore_proto::etcdserverpb::AlarmType;
+
 use super::lessor::{Lessor, LessorProposal, Renewal};
 use crate::api::command::Request;
 use crate::api::error::RequestError;
@@ -20,6 +22,7 @@ use crate::member::context::{Client, Context, NOT_LEADER_PAUSE, RESEND_INTERVAL}
 use crate::member::kept::Kept;
 use crate::raft::message::{Forwarded, LeaseResponses};
 use crate::raft::request_id::first_request_id;
+use crate::raft::types::command_of;
 
 /// The lessor and the pending lease requests.
 pub(crate) struct LeaseRequests {
@@ -166,7 +169,9 @@ impl LeaseRequests {
         }
         self.send_forwarded(cx);
         self.expire(cx);
-        if cx.state_machine.borrow().state.cluster().stops_writes() {
+        if cx.state_machine.borrow().state.cluster().stops_writes()
+            || self.lessor.may_expire(cx.now) && has_unapplied_corrupt_alarm(cx)
+        {
             self.lessor.postpone_expiries(cx.now);
         }
         let proposals = self.lessor.take_proposals(cx.now);
@@ -398,6 +403,16 @@ impl LeaseRequests {
             cx.respond_to_lease_request(client, response);
         }
     }
+}
+
+/// While the leader's apply waits for its disk, a follower may already have acknowledged such an alarm.
+fn has_unapplied_corrupt_alarm(cx: &Context) -> bool {
+    let entries = cx
+        .log
+        .entries_from(cx.state_machine.borrow().applied().map_or(0, |it| it + 1));
+    entries.iter().filter_map(command_of).any(|command| {
+        matches!(command.request(), Request::Alarm(it) if it.is_active && it.alarm.kind() == AlarmType::Corrupt)
+    })
 }
 
 impl Context {

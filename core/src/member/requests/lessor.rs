@@ -235,6 +235,13 @@ impl Lessor {
         all.into_iter().map(|(_, id)| id).collect()
     }
 
+    /// Whether [`Lessor::take_proposals`] may revoke a lease now.
+    pub(crate) fn may_expire(&self, now: Duration) -> bool {
+        self.retry_at <= now
+            && self.expiring < self.limits.lease_revokes
+            && self.expiry_checks.first().is_some_and(|it| it.0 <= now)
+    }
+
     /// Briefly suspends the revocation of expired leases. As in etcd, the revision must not advance during a CORRUPT
     /// alarm.
     pub(crate) fn postpone_expiries(&mut self, now: Duration) {
