@@ -36,13 +36,14 @@ pub(crate) async fn open_accounts(connection: &mut Connection, writes: &mut Ackn
 }
 
 /// Runs the clients for about `load_time`, kills the server meanwhile, and waits until every client has lost its
-/// connection.
+/// connection. `connected` is called when all clients are.
 pub(crate) fn run_until_killed(
     server: &mut ServerProcess,
     writes: &mut AcknowledgedWrites,
     random: &mut Random,
     round: u64,
     load_time: Duration,
+    connected: impl FnOnce(),
 ) {
     let address = server.client_address();
     let shared = Rc::new(RefCell::new(std::mem::take(writes)));
@@ -63,6 +64,7 @@ pub(crate) fn run_until_killed(
                 }
             }));
         }
+        connected();
         tokio::time::sleep(load_time).await;
         server.kill();
         for writer in writers {

@@ -32,7 +32,14 @@ fn a_killed_server_keeps_every_acknowledged_write() {
     });
     for round in 1..=rounds {
         let load_time = Duration::from_millis(random.below(390) + 10);
-        load::run_until_killed(&mut server, &mut writes, &mut random, round, load_time);
+        load::run_until_killed(
+            &mut server,
+            &mut writes,
+            &mut random,
+            round,
+            load_time,
+            || (),
+        );
         // Kills during recovery. There is no load, so nothing may change.
         while random.percent(30) {
             server.spawn();

@@ -5,8 +5,10 @@
 mod clients;
 mod cluster;
 mod command;
+mod faults;
 mod fuzz;
 mod mutants;
+mod nightly;
 mod python;
 mod sim;
 mod tools;
@@ -73,7 +75,9 @@ const VERBS: &[Verb] = &[
     verb("test", "[filter…]", "run the product's unit and integration tests (minutes)", verbs::test),
     verb("fix", "", "format the code and apply clippy's fixes; no other verb edits source files", verbs::fix),
     verb("verify", "", "run check, test, docs, deny and tidy", verbs::verify),
-    verb("nightly", "", "run the long simulator, real-process and fuzz tests, and etcd's own (hours)", verbs::nightly),
+    verb("nightly", "[part…]", "run the long simulator, real-process and fuzz tests, and etcd's own; an interrupted run goes on (hours)", nightly::nightly),
+    verb("robustness", "[--runs N] [--seed N] | --mutants", "let etcd's robustness validators judge real clusters under faults (minutes)", faults::robustness),
+    verb("power-loss", "[--runs N] [--seed N] | --mutants", "run a member on a file system that loses what was not synced; needs root (minutes)", faults::power_loss),
     verb("bench", "[name]", "run all criterion benchmarks, or the named one", verbs::bench),
     verb("cluster", "[--dev] [flag…]", "run a local three-member cluster until Ctrl-C, with its data in target/cluster", cluster::cluster),
     verb("compare", "[option…]", "benchmark release builds of etcd and MetaStore side by side", verbs::compare),

@@ -140,6 +140,11 @@ pub(crate) fn build(names: &[String]) -> Result<PathBuf, Failure> {
     tree::build(&all).map(|()| tree::program())
 }
 
+/// Builds the server with all patches, and returns its path.
+pub(crate) fn build_server() -> Result<PathBuf, Failure> {
+    tree::build_server(&patch::read_all().map_err(Failure::new)?)
+}
+
 fn check_names(all: &[Mutant], names: &[String]) -> Outcome {
     match names
         .iter()
@@ -153,7 +158,7 @@ fn check_names(all: &[Mutant], names: &[String]) -> Outcome {
 }
 
 /// Removes a flag with its number from the arguments, if they have it.
-fn take_number(arguments: &mut Vec<String>, flag: &str) -> Result<Option<u64>, Failure> {
+pub(crate) fn take_number(arguments: &mut Vec<String>, flag: &str) -> Result<Option<u64>, Failure> {
     let Some(at) = arguments.iter().position(|it| it == flag) else {
         return Ok(None);
     };

@@ -1,7 +1,7 @@
 //! The implementations of the verbs, most of which run a sequence of child processes.
 
 use crate::command::{Child, Failure, Outcome, at_root};
-use crate::sim::{SIM, in_sim, no_foreign_flags, sim};
+use crate::sim::{SIM, in_sim, no_foreign_flags};
 use crate::tools;
 
 pub(crate) fn check(arguments: &[String]) -> Outcome {
@@ -15,7 +15,7 @@ pub(crate) fn check(arguments: &[String]) -> Outcome {
 /// generator would change the features of crates that `cargo run` has built.
 const TEST: &str = "test --workspace --exclude x --exclude metastore-bench";
 
-fn cargo_test(more: &str) -> Child {
+pub(crate) fn cargo_test(more: &str) -> Child {
     Child::cargo(TEST).arguments(&words(more))
 }
 
@@ -41,53 +41,6 @@ pub(crate) fn verify(arguments: &[String]) -> Outcome {
         part(&[])?;
     }
     Ok(())
-}
-
-/// Runs longer versions of the randomized tests in `.ci/run`. Each picks random seeds and prints them.
-pub(crate) fn nightly(arguments: &[String]) -> Outcome {
-    none(arguments)?;
-    sim(&words("--seeds 10000"))?;
-    sim(&words("--seeds 3000 --set careless_mistakes=8"))?;
-    sim(&words("scenario all"))?;
-    sim(&words("coverage"))?;
-    crate::mutants::mutants(&words("--seeds 300"))?;
-    let seed = std::process::id();
-    println!("the seed of the drawn mutants and of the certificate chains is {seed}");
-    crate::mutants::mutants(&words(&format!("--draw {seed}")))?;
-    tools::etcd()?;
-    cargo_test("--test differential --test crash --test chaos -- --include-ignored --nocapture")
-        .variable("METASTORE_TEST_OPS", "100000")
-        .variable("METASTORE_TEST_CRASHES", "100")
-        .variable("METASTORE_TEST_CHAOS_SECONDS", "600")
-        .run()?;
-    cargo_test("--test integration -- --ignored --nocapture generated_chains")
-        .variable("METASTORE_TEST_SEED", seed.to_string())
-        .variable("METASTORE_TEST_CHAINS", "10000")
-        .run()?;
-    releases(&[])?;
-    crate::clients::clients(&words("etcd-e2e vitess cilium"))?;
-    let random = cargo_test(
-        "--test differential --test crash --test chaos -- --include-ignored --nocapture",
-    );
-    for child in [random, Child::cargo("x clients")] {
-        child
-            .variable("METASTORE_TEST_VALUE_MEMORY_BYTES", "0")
-            .run()?;
-    }
-    cargo_test("--lib interleavings")
-        .variable("METASTORE_TEST_ROUNDS", "20")
-        .run()?;
-    Child::cargo("build --release --target-dir target --package metastore").run()?;
-    cargo_test("--test integration -- --ignored --nocapture process::cost")
-        .variable(
-            "METASTORE_TEST_PROGRAM",
-            at_root("target/release/metastore").display().to_string(),
-        )
-        .run()?;
-    compare(&words("--suite memory --memory-limit 512 --only metastore"))?;
-    Child::new("bash", "shell/tests/deployment/run control_plane").run()?;
-    kubelet(&[])?;
-    crate::fuzz::fuzz(&words("all 120"))
 }
 
 pub(crate) fn bench(arguments: &[String]) -> Outcome {

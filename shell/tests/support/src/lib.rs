@@ -15,6 +15,7 @@ pub mod eventually;
 pub mod forgery;
 pub mod http_client;
 pub mod json_client;
+pub mod line_process;
 pub mod membership;
 pub mod operation;
 pub mod random;

@@ -15,8 +15,8 @@ const TREE: &str = "target/mutants/tree";
 pub(crate) const MANIFEST: &str = "target/mutants/tree/sim/Cargo.toml";
 /// The binary has a name of its own, so that it can share the target directory and the dependencies of the simulator.
 const PROGRAM: &str = "\n[[bin]]\nname = \"mutants\"\npath = \"src/main.rs\"\n";
-/// What the simulator is built from.
-const COPIED: [&str; 5] = ["Cargo.toml", "core", "proto", "shell/disk", "sim"];
+/// What the simulator and the server are built from.
+const COPIED: &str = "Cargo.toml Cargo.lock benches core proto shell sim tools";
 /// Limits on CPU seconds and on memory in KiB, because a mutant may loop or allocate forever. Both are many times what
 /// a seed needs.
 const LIMITS: &str = "ulimit -t 30; ulimit -v 4000000; ulimit -c 0";
@@ -29,6 +29,15 @@ pub(crate) fn program() -> PathBuf {
 pub(super) fn build(mutants: &[Mutant]) -> Outcome {
     write(mutants)?;
     cargo("build").run()
+}
+
+/// The server has a target directory of its own, because cargo would take its crates for the originals.
+pub(super) fn build_server(mutants: &[Mutant]) -> Result<PathBuf, Failure> {
+    write(mutants)?;
+    Child::cargo("build --bin metastore --target-dir ../server")
+        .inside(at_root(TREE))
+        .run()?;
+    Ok(at_root("target/mutants/server/debug/metastore"))
 }
 
 /// Runs a seed with these mutants enabled, and with the parameters in `set`.
@@ -87,7 +96,7 @@ fn write(mutants: &[Mutant]) -> Outcome {
         }
         None => fs::read(at_root(path)),
     };
-    COPIED.iter().try_for_each(|path| {
+    COPIED.split(' ').try_for_each(|path| {
         copy(path, &contents).map_err(|error| Failure::new(format!("cannot copy {path}: {error}")))
     })
 }

@@ -1,0 +1,145 @@
+//! The faults, of which each run has one.
+
+use std::time::Duration;
+use std::{env, fs, io};
+
+use metastore_links::Condition;
+use metastore_test_support::eventually::eventually;
+use metastore_test_support::http_client;
+use metastore_test_support::random::Random;
+use metastore_test_support::server_process::{ServerProcess, program_under_test};
+use tokio::time::sleep;
+
+use self::Fault::*;
+use crate::members::Members;
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Fault {
+    KillSoleMember,
+    KillAll,
+    KillLeader,
+    KillFollower,
+    Pause,
+    Partition,
+    OneWayPartition,
+    Delay,
+    Resets,
+    ReplaceDisk,
+    GrowAndShrink,
+    FullDisk,
+    Upgrade,
+}
+
+#[rustfmt::skip]
+pub(crate) const FAULTS: [Fault; 13] = [
+    KillSoleMember, KillAll, KillLeader, KillFollower, Pause, Partition, OneWayPartition, Delay, Resets, ReplaceDisk,
+    GrowAndShrink, FullDisk, Upgrade,
+];
+
+impl Fault {
+    /// Returns the size of the cluster.
+    pub(crate) fn prepare(self, members: &mut Members) -> usize {
+        let all = &mut members.cluster.members;
+        match self {
+            KillSoleMember => return 1,
+            FullDisk => {
+                let data = all[0].data_dir().display().to_string();
+                all[0].mount(&format!(
+                    "mkdir -p {data} && mount -t tmpfs -o size=128m,mode=700 disk {data}"
+                ));
+            }
+            Upgrade => {
+                let old = env::var("METASTORE_TEST_OLDEST_RELEASE")
+                    .expect("`cargo x robustness` sets it");
+                all.iter_mut().for_each(|it| it.set_program((&old).into()));
+            }
+            _ => {}
+        }
+        3
+    }
+
+    /// Injects the fault and ends it.
+    pub(crate) async fn inject(self, members: &mut Members, random: &mut Random) {
+        let leader = members.cluster.leader().await;
+        let (follower, links) = ((leader + 1) % 3, members.links.clone());
+        let victim = *random.pick(&[leader, leader, follower]);
+        let peers = [(victim + 1) % 3, (victim + 2) % 3];
+        let time = Duration::from_millis(500 + random.below(2000));
+        match self {
+            KillSoleMember | KillAll => restart(members, 0..members.voters, time / 10).await,
+            KillLeader => restart(members, leader..leader + 1, time).await,
+            KillFollower => restart(members, follower..follower + 1, time).await,
+            Pause => {
+                members.cluster.members[victim].signal(libc::SIGSTOP);
+                sleep(time).await;
+                members.cluster.members[victim].signal(libc::SIGCONT);
+            }
+            Partition | OneWayPartition | Delay => {
+                let condition = Condition {
+                    cut: !matches!(self, Delay),
+                    delay: time / 25,
+                    ..Condition::default()
+                };
+                for peer in peers {
+                    links.set(peer, victim, condition);
+                    if !matches!(self, OneWayPartition) {
+                        links.set(victim, peer, condition);
+                    }
+                }
+                sleep(time).await;
+                links.heal();
+            }
+            Resets => {
+                for _ in 0..20 {
+                    links.reset(victim, *random.pick(&peers));
+                    sleep(time / 20).await;
+                }
+            }
+            ReplaceDisk => {
+                members.kill([victim]);
+                members.cluster.members[victim].wipe();
+                members.start([victim]);
+            }
+            GrowAndShrink => {
+                members.resize(5).await;
+                members.resize(3).await;
+            }
+            FullDisk => fill_disk(&members.cluster.members[0], time).await,
+            Upgrade => {
+                for index in 0..3 {
+                    members.cluster.members[index].stop();
+                    members.cluster.members[index].set_program(program_under_test());
+                    members.start([index]);
+                    members.wait_for_voters().await;
+                    sleep(time / 2).await;
+                }
+            }
+        }
+    }
+}
+
+async fn restart(members: &mut Members, indexes: std::ops::Range<usize>, pause: Duration) {
+    members.kill(indexes.clone());
+    sleep(pause).await;
+    members.start(indexes);
+}
+
+async fn fill_disk(member: &ServerProcess, time: Duration) {
+    let filler = format!(
+        "/proc/{}/root{}/filler",
+        member.pid(),
+        member.data_dir().display()
+    );
+    let full = fs::write(&filler, vec![0; 128 << 20]).unwrap_err();
+    assert_eq!(full.kind(), io::ErrorKind::StorageFull);
+    eventually("the member notices its full disk", async || {
+        let (_, metrics) = http_client::get(member.client_address(), "/metrics").await;
+        metrics
+            .contains("\nmetastore_has_trouble 1")
+            .then_some(())
+            .ok_or("no trouble".into())
+    })
+    .await;
+    sleep(time).await;
+    fs::remove_file(filler).unwrap();
+}

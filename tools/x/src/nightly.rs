@@ -1,0 +1,134 @@
+//! `cargo x nightly`: longer versions of the randomized tests in `.ci/run`, and the tests that take too long for it. Each
+//! part picks random seeds and prints them.
+//!
+//! A part that has passed is recorded with a hash of the sources, and is skipped until they change or all parts have passed.
+
+use std::fs;
+use std::path::Path;
+use std::time::Instant;
+
+use crate::command::{Child, Failure, Outcome, at_root};
+use crate::tools;
+use crate::verbs::{cargo_test, misuse};
+
+type Part = (&'static str, fn() -> Outcome);
+
+const PROCESSES: &str =
+    "--test differential --test crash --test chaos -- --include-ignored --nocapture";
+const VALUE_MEMORY: &str = "METASTORE_TEST_VALUE_MEMORY_BYTES";
+
+#[rustfmt::skip]
+const PARTS: &[Part] = &[
+    ("seeds", || x("sim --seeds 10000")),
+    ("careless", || x("sim --seeds 3000 --set careless_mistakes=8")),
+    ("scenarios", || x("sim scenario all")),
+    ("coverage", || x("sim coverage")),
+    ("mutants", || x("mutants --seeds 300")),
+    ("drawn-mutants", || x(&format!("mutants --draw {}", std::process::id()))),
+    ("processes", processes),
+    ("robustness", || x("robustness --runs 200")),
+    ("robustness-mutants", || x("robustness --mutants")),
+    ("power-loss", || x("power-loss --runs 1000")),
+    ("power-loss-mutants", || x("power-loss --mutants")),
+    ("certificates", certificates),
+    ("releases", || x("releases")),
+    ("clients", || x("clients etcd-e2e vitess cilium")),
+    ("evicted-processes", || cargo_test(PROCESSES).variable(VALUE_MEMORY, "0").run()),
+    ("evicted-clients", || Child::cargo("x clients").variable(VALUE_MEMORY, "0").run()),
+    ("interleavings", || cargo_test("--lib interleavings").variable("METASTORE_TEST_ROUNDS", "20").run()),
+    ("cost", cost),
+    ("memory", || x("compare --suite memory --memory-limit 512 --only metastore")),
+    ("control-plane", || build_release().and_then(|()| Child::new("bash", "shell/tests/deployment/run control_plane").run())),
+    ("kubelet", || x("kubelet")),
+    ("fuzz", || x("fuzz all 120")),
+];
+
+pub(crate) fn nightly(names: &[String]) -> Outcome {
+    let all = Vec::from_iter(PARTS.iter().map(|it| it.0));
+    if names.iter().any(|it| !all.contains(&it.as_str())) {
+        return Err(misuse(format!("the parts are {}", all.join(", "))));
+    }
+    tools::etcd()?;
+    let hash = "{ git rev-parse HEAD^{tree}; git diff --binary HEAD; git ls-files -o --exclude-standard | git hash-object --stdin-paths; } | git hash-object --stdin";
+    let sources = Child::new("sh", "-ec").argument(hash).output()?;
+    run(
+        PARTS,
+        names,
+        &at_root(&format!("target/nightly/{}", sources.trim())),
+    )
+}
+
+/// A part that is named runs even if it has passed. A failure does not stop the other parts.
+fn run(parts: &[Part], names: &[String], passed: &Path) -> Outcome {
+    let unwritable = |error| Failure::new(format!("cannot write in {}: {error}", passed.display()));
+    fs::create_dir_all(passed).map_err(unwritable)?;
+    let (mut rows, mut failures) = (String::new(), 0);
+    for (name, part) in parts {
+        let record = passed.join(name);
+        let mut result = fs::read_to_string(&record).unwrap_or("not run".into());
+        if names.iter().any(|it| it == name) || names.is_empty() && !record.exists() {
+            let (began, _) = (Instant::now(), fs::remove_file(&record));
+            if let Err(failure) = part() {
+                (result, failures) = (format!("FAILED: {failure}"), failures + 1);
+            } else {
+                result = format!("passed in {} s", began.elapsed().as_secs());
+                fs::write(&record, &result).map_err(unwritable)?;
+            }
+        }
+        rows += &format!("{name:<20} {result}\n");
+    }
+    print!("{rows}");
+    if parts.iter().all(|it| passed.join(it.0).exists()) {
+        fs::remove_dir_all(passed).map_err(unwritable)?;
+    }
+    (failures == 0)
+        .then_some(())
+        .ok_or_else(|| Failure::new(format!("{failures} parts have failed")))
+}
+
+fn x(words: &str) -> Outcome {
+    Child::cargo(&format!("x {words}")).run()
+}
+
+fn processes() -> Outcome {
+    cargo_test(PROCESSES)
+        .variable("METASTORE_TEST_OPS", "100000")
+        .variable("METASTORE_TEST_CRASHES", "100")
+        .variable("METASTORE_TEST_CHAOS_SECONDS", "600")
+        .run()
+}
+
+fn certificates() -> Outcome {
+    cargo_test("--test integration -- --ignored --nocapture generated_chains")
+        .variable("METASTORE_TEST_SEED", std::process::id().to_string())
+        .variable("METASTORE_TEST_CHAINS", "10000")
+        .run()
+}
+
+fn build_release() -> Outcome {
+    Child::cargo("build --release --target-dir target --package metastore").run()
+}
+
+fn cost() -> Outcome {
+    build_release()?;
+    cargo_test("--test integration -- --ignored --nocapture process::cost")
+        .variable(
+            "METASTORE_TEST_PROGRAM",
+            at_root("target/release/metastore").display().to_string(),
+        )
+        .run()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_run_goes_on_with_what_has_not_passed_and_then_begins_afresh() {
+        let passed = at_root(&format!("target/nightly/test-{}", std::process::id()));
+        let [passes, fails]: [fn() -> Outcome; 2] = [|| Ok(()), || Err(Failure::new("no"))];
+        let is_ok = |a, b| run(&[("a", a), ("b", b)], &[], &passed).is_ok();
+        assert!(!is_ok(fails, passes) && is_ok(passes, fails));
+        assert!(!is_ok(passes, fails) && is_ok(fails, passes));
+    }
+}
