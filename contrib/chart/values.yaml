@@ -44,9 +44,9 @@ backup:
   retention: 24
   # zstd or none.
   compression: zstd
-  # The public keys of age to which backups are encrypted. A change needs no restart.
+  # The public keys of age to which backups are encrypted. Only turning encryption on or off restarts the pods.
   recipients: []
-  # A secret with the key "hmac-key", which authenticates backups. A restore then refuses all others.
+  # A secret with the key "hmac-key", which authenticates backups. A restore then refuses backups without its HMAC.
   hmacKeySecret: ""
 
 # What to do after a majority of the volumes is lost. Set one of these, and set it back to its default once it has taken effect.

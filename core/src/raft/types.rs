@@ -157,7 +157,6 @@ pub(crate) fn log_ids(append: &Append) -> impl Iterator<Item = LogId> {
     append.prev_log_id.into_iter().chain(entries)
 }
 
-/// The command in an entry.
 /// The command in an entry. Blank and membership entries have none.
 pub fn command_of(entry: &Entry) -> Option<&Command> {
     match &entry.payload {
@@ -166,6 +165,7 @@ pub fn command_of(entry: &Entry) -> Option<&Command> {
     }
 }
 
+/// The command in an entry.
 #[cfg(test)]
 pub(crate) fn command_in(entry: &mut Entry) -> Option<&mut Command> {
     match &mut entry.payload {
