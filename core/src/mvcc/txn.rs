@@ -15,6 +15,7 @@ use crate::mvcc::{Changes, Store, View, header, range};
 use crate::sizes::Size;
 
 mod compare;
+pub(super) mod cursor;
 
 /// Whether both branches of a transaction only read. Such a transaction needs no log entry.
 ///

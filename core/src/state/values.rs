@@ -27,8 +27,17 @@ impl State {
         {
             return None;
         }
+        let mut resumed = self.entry_work();
+        resumed.compared = self.compared.take();
+        if let Some(missing) = self
+            .kv
+            .next_compared_values(command.request(), &mut resumed)
+        {
+            self.compared = resumed.compared;
+            return Some(missing);
+        }
         let mut work = self.entry_work();
-        work.compared = Some(self.compared.take().unwrap_or_default());
+        work.compared = Some(resumed.compared.unwrap_or_default());
         let missing = self
             .kv
             .missing_values(command.request(), response_bytes_max, &mut work);

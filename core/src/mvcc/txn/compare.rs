@@ -22,7 +22,8 @@ pub(super) fn holds(view: &View, compare: &Compare, work: &mut Work) -> Result<b
         compared.begin(given_value(compare));
     }
     let mut exists = false;
-    for record in view.newest_retained(KeyRange::new(&compare.key, &compare.range_end)) {
+    let records = view.newest_retained(KeyRange::new(&compare.key, &compare.range_end));
+    for (visited, record) in records.enumerate() {
         work.add(scan_cost(record, compare, work.counts_whole_values))?;
         if record.is_tombstone() {
             continue;
@@ -32,7 +33,7 @@ pub(super) fn holds(view: &View, compare: &Compare, work: &mut Work) -> Result<b
             true => {
                 let (given, end) = (given_value(compare), &compare.range_end);
                 matches(
-                    value_order::compare(view, record, given, end, work)?,
+                    value_order::compare(view, record, given, (visited, end), work)?,
                     compare,
                 )
             }

@@ -16,6 +16,7 @@ use crate::api::command::Request;
 use crate::api::error::KvError;
 use crate::api::key::KeyRange;
 use crate::mvcc::record::{Position, Record};
+use crate::mvcc::txn::cursor::Cursor;
 use crate::mvcc::txn::{Branch, Operation};
 use crate::mvcc::work::Work;
 use crate::mvcc::write::Write;
@@ -53,6 +54,10 @@ pub(crate) struct ComparedValues {
     read_bytes: usize,
     /// The total length of those that the present trial of the entry has used. The limit on its work bounds this.
     used_bytes: usize,
+    /// What `used_bytes` was when the last compare began.
+    used_before_bytes: usize,
+    /// Where the search for missing values goes on, once a trial has lacked one.
+    cursor: Option<Cursor>,
     /// What the last failed call of `order` has lacked.
     pub(crate) missing: Option<MissingValues>,
 }
@@ -62,13 +67,16 @@ impl ComparedValues {
     pub(crate) fn begin(&mut self, given: &[u8]) {
         let (given, next) = (Arc::<[u8]>::from(given), self.given.len() + 1);
         let number = *self.given.entry(Arc::clone(&given)).or_insert(next);
-        self.current = (given, number);
+        (self.current, self.used_before_bytes) = ((given, number), self.used_bytes);
     }
 
     /// Takes a loaded value that the last compare has lacked.
     pub(crate) fn insert(&mut self, record: &Record) {
         let (given, number) = &self.current;
         self.read_bytes += record.value_len();
+        if self.cursor.is_none() {
+            (self.cursor, self.used_before_bytes) = (Some(Cursor::default()), 0);
+        }
         let orders = self.orders.entry(*number).or_default();
         orders.insert(record.position(), record.value().cmp(given));
     }
@@ -122,6 +130,25 @@ pub(crate) fn for_each_put<'a>(request: &'a Request, visit: &mut impl FnMut(&'a 
 }
 
 impl Store {
+    /// After a load for a compare, the next values that the compares of `request` need. `None` proves nothing, because
+    /// other values may have been evicted meanwhile.
+    pub(crate) fn next_compared_values(
+        &self,
+        request: &Request,
+        work: &mut Work,
+    ) -> Option<MissingValues> {
+        let compared = work.compared.as_mut()?;
+        let (mut cursor, Request::Txn(txn)) = (compared.cursor.take()?, request) else {
+            return None;
+        };
+        compared.used_bytes = compared.used_before_bytes;
+        cursor.resume(&self.view, txn, work).err()?;
+        let compared = work.compared.as_mut()?;
+        let missing = compared.missing.take()?;
+        compared.cursor = Some(cursor);
+        Some(missing)
+    }
+
     /// The next values that `request` needs, or `None` if it can be applied. `work` must have the compared values so far.
     /// `response_bytes_max` limits the records that its response returns or sorts, and is `None` if it needs no response.
     pub(crate) fn missing_values(

@@ -15,19 +15,20 @@ use crate::sizes::Size;
 /// The memory of all windows of one pass, in bytes.
 const WINDOWS_BYTES: usize = 4 << 20;
 
-/// How the value of `record` compares with `given`. The keys up to `range_end` are compared next.
+/// How the value of `record` compares with `given`. `visited` keys were compared before, and those up to `range_end` are next.
 pub(crate) fn compare(
     view: &View,
     record: &Record,
     given: &[u8],
-    range_end: &[u8],
+    (visited, range_end): (usize, &[u8]),
     work: &mut Work,
 ) -> Result<Ordering, KvError> {
     match &mut work.compared {
         _ if !record.is_evicted() => Ok(record.value().cmp(given)),
         Some(compared) => {
             let rest = KeyRange::new(record.key(), range_end);
-            compared.order(record, view.newest_retained(rest))
+            // Looking ahead is not charged, so it must stay in proportion to what is.
+            compared.order(record, view.newest_retained(rest).take(2 * visited + 1))
         }
         None => Ok(work.load(view, record)?.value().cmp(given)),
     }

@@ -215,3 +215,48 @@ async fn compares_neither_keep_values_nor_read_far_ahead() {
         "{read} read, {grown} more memory"
     );
 }
+
+/// Each compare needs a load. That must neither begin the transaction again, nor search the rest of a long range.
+#[tokio::test]
+#[ignore = "takes several seconds of CPU time, so CI runs it"]
+async fn a_compare_of_a_value_on_disk_costs_the_same_among_many_compares_and_keys() {
+    let mut server = ServerProcess::metastore(&["--value-memory-bytes=0"]);
+    server.start();
+    let client = JsonClient::new(&server.client_url());
+    let long = json!({"key": bytes("k"), "value": bytes(&"v".repeat(300))});
+    client.ok("Put", long).await;
+    for batch in 0..400 {
+        let puts =
+            (0..128).map(|it| json!({"request_put": {"key": bytes(&format!("k{batch}/{it}"))}}));
+        client
+            .ok("Txn", json!({"success": Vec::from_iter(puts)}))
+            .await;
+    }
+    client.ok("Defragment", json!({})).await;
+    let cpu_ticks = || -> u64 {
+        let stat = std::fs::read_to_string(format!("/proc/{}/stat", server.pid())).unwrap();
+        stat.split(' ')
+            .skip(13)
+            .take(2)
+            .flat_map(str::parse::<u64>)
+            .sum()
+    };
+    let mut costs = Vec::new();
+    for (groups, end) in [(1, ""), (50, ""), (50, "l")] {
+        let differs = |number: usize| {
+            let value = bytes(&number.to_string());
+            json!({"request_txn": {"compare": [{"key": bytes("k"), "range_end": bytes(end), "target": "VALUE", "value": value}]}})
+        };
+        let group = |at: usize| json!({"request_txn": {"success": Vec::from_iter((at * 40..).take(40).map(differs))}});
+        let (txn, before) = (
+            json!({"success": Vec::from_iter((0..groups).map(group))}),
+            cpu_ticks(),
+        );
+        for _ in 0..50 / groups {
+            client.ok("Txn", txn.clone()).await;
+        }
+        costs.push(cpu_ticks() - before);
+    }
+    println!("CPU ticks for 2,000 compares: {costs:?}");
+    assert!(costs.iter().all(|it| *it < 3 * costs[0]));
+}
