@@ -25,7 +25,7 @@ pub enum Precedence {
 /// Whether `own` must yield to `other`, whose answer came from an address that `own` knows. Two standings never yield to each
 /// other. If neither yields, no winner can be named safely.
 pub fn must_yield(own: &Standing, other: &Standing) -> Option<Precedence> {
-    if !own.history.differs_from(other.history) || other.has_yielded {
+    if !own.history.differs_from(other.history) || other.has_yielded || is_retired(other, own) {
         return None;
     }
     if has_left(other, own) {
@@ -37,12 +37,25 @@ pub fn must_yield(own: &Standing, other: &Standing) -> Option<Precedence> {
     loses.then_some(Precedence::Majority)
 }
 
-/// The forced member, if `own` must yield to `other` only because it has not removed that one.
+/// The member that was forced out of the history of `own` or an earlier one, if `other` goes back to such a force. Its
+/// removal voids a yield.
 pub fn forced_member(own: &Standing, other: &Standing) -> Option<u64> {
+    // A force also removes the members that it leaves, but an operator may still decide for one of those.
+    let was_gone = |it: &Fork, ours: &Fork| {
+        let mut members = ours.left.iter().map(|it| it.id).chain([ours.member_id]);
+        ours.is_force() && ours.parent == it.parent && members.all(|id| id != it.member_id)
+    };
     let mut forces = other.forks.iter().filter(|it| it.is_force());
-    let is_overridden = forces.clone().any(|it| it.overrides == own.history.id);
-    let fork = forces.find(|it| it.parent == own.history.id)?;
-    (has_left(other, own) && !is_overridden).then_some(fork.member_id)
+    let fork = forces.find(|it| {
+        it.parent == own.history.id || own.forks.iter().any(|ours| was_gone(it, ours))
+    })?;
+    (own.history.cluster_id == other.history.cluster_id).then_some(fork.member_id)
+}
+
+/// Whether `forced` goes back to a member that `old` has removed. That is a retired machine, which may have been started only
+/// to read its data. Neither its force, nor a later one, nor its size may stop `old`.
+fn is_retired(forced: &Standing, old: &Standing) -> bool {
+    forced_member(old, forced).is_some_and(|it| old.removed.contains(&it))
 }
 
 /// Whether `own` can give up its data and join `winner`, without losing a write that was acknowledged after the two parted.
@@ -93,9 +106,6 @@ fn is_majority_of(cluster: &Standing, list: MemberList<'_>) -> bool {
 }
 
 /// Whether an operator has forced `forced` to leave the history of `old`.
-///
-/// A cluster that has removed the forced member ignores the force. That member is a retired machine, which may have been
-/// started only to read its data.
 fn has_left(forced: &Standing, old: &Standing) -> bool {
     let is_related = forced.history.cluster_id == old.history.cluster_id;
     let is_listed = || {
@@ -104,11 +114,11 @@ fn has_left(forced: &Standing, old: &Standing) -> bool {
     };
     let binds = |fork: &Fork| match fork.overrides == old.history.id {
         true => old.voters().count() == 1 || is_listed(),
-        false => {
-            is_related && fork.parent == old.history.id && !old.removed.contains(&fork.member_id)
-        }
+        false => is_related && fork.parent == old.history.id,
     };
-    old.history.id != 0 && forced.forks.iter().any(|it| it.is_force() && binds(it))
+    old.history.id != 0
+        && !is_retired(forced, old)
+        && forced.forks.iter().any(|it| it.is_force() && binds(it))
 }
 
 /// Whether `own` goes on from old volumes, and `other` has the membership that those have missed.
@@ -141,7 +151,7 @@ fn has_weaker_claim(own: &Standing, other: &Standing) -> bool {
         // A list of old and new machines also makes a minority of a cluster beside one that was bootstrapped by mistake.
         // That one has nothing to lose, so it yields although it is the majority.
         (false, true) => other.revision > 1 || own.revision == 1,
-        (true, false) => own.last_write == Position::default() && other.revision > 1,
+        (true, false) => own.is_unused() && other.revision > 1,
         (false, false) => rank(own, other).is_lt(),
         (true, true) => is_forced_relative(own, other) && rank(own, other).is_lt(),
     }

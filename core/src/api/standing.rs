@@ -94,9 +94,19 @@ pub struct Standing {
     /// newest first and as far as that is still known. They also cover the present users, roles and quotas.
     #[prost(fixed32, repeated, tag = "16")]
     pub callers_checksums: Vec<u32>,
+    /// The ids of the members whose removal is in its log, but not applied. After a restart, even an acknowledged removal may
+    /// wait for a leader. They keep a cluster from yielding, and decide nothing else.
+    #[prost(fixed64, repeated, tag = "17")]
+    pub unapplied_removals: Vec<u64>,
 }
 
 impl Standing {
+    /// Whether its store has never had a key, and its log holds none either. A root user or a checkpoint, which both count for
+    /// `last_write`, make no difference.
+    pub fn is_unused(&self) -> bool {
+        self.revision == 1 && self.last_write.index <= self.applied
+    }
+
     /// Whether this is the process that belongs at `url`. A stale name or a recycled IP address leads to one that advertises
     /// other URLs.
     pub fn is_at(&self, url: &str) -> bool {

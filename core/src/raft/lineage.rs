@@ -20,6 +20,8 @@ pub(crate) struct Unapplied {
     pub(crate) last_write: Position,
     /// Whether one of them begins a new history.
     pub(crate) has_fork: bool,
+    /// The members that they remove.
+    pub(crate) removals: Vec<u64>,
 }
 
 pub(crate) fn position(id: Option<LogId>) -> Position {
@@ -41,7 +43,20 @@ pub(crate) fn unapplied(log: &LogStorage, data: &StateMachineData) -> Unapplied 
     Unapplied {
         last_write: position(last_write),
         has_fork: entries.iter().any(is_fork),
+        removals: removals(data, &entries),
     }
+}
+
+fn removals(data: &StateMachineData, entries: &[Entry]) -> Vec<u64> {
+    let (mut last, mut removed) = (data.membership.membership(), Vec::new());
+    for entry in entries {
+        if let EntryPayload::Membership(next) = &entry.payload {
+            let ids = last.nodes().map(|it| *it.0);
+            removed.extend(ids.filter(|id| next.get_node(id).is_none()));
+            last = next;
+        }
+    }
+    removed
 }
 
 /// The cluster version at the end of a log. `metadata` is that of its checkpoint, if it has one. `None` if no member has

@@ -71,16 +71,34 @@ fn outcome(one: &Standing, other: &Standing) -> [Option<Precedence>; 2] {
     [must_yield(one, other), must_yield(other, one)]
 }
 
-/// Otherwise a member would yield and resume in turns.
+/// A yield names the forced member, and ends with its removal. If it then came back, a member would yield and resume in turns.
 #[test]
-fn only_a_yield_that_a_removal_would_prevent_names_the_forced_member() {
-    let mut old = standing(1, "bac", "abc");
-    let mut new = forced(&old, 'a', "abc");
-    assert_eq!(forced_member(&old, &new), Some('a'.into()));
-    new.forks[0].overrides = 1;
-    assert_eq!(forced_member(&old, &new), None);
-    (new.forks[0].overrides, old.removed) = (0, vec!['a'.into()]);
-    assert_eq!(forced_member(&old, &new), None);
+fn a_removed_member_wins_neither_by_a_force_nor_by_its_size() {
+    let changes: [fn(&mut Standing); 4] = [
+        |_| {},
+        |it| it.revision += 1,
+        |it| it.members.push(address('c')),
+        |it| it.forks[0].overrides = 1,
+    ];
+    for change in changes {
+        let mut old = standing(1, "b", "abc");
+        let mut new = forced(&old, 'a', "abc");
+        change(&mut new);
+        assert!(must_yield(&old, &new).is_some());
+        old.removed.extend(forced_member(&old, &new));
+        assert_eq!(must_yield(&old, &new), None);
+    }
+}
+
+#[test]
+fn a_removal_still_counts_after_the_cluster_itself_was_forced() {
+    let mut current = forced(&standing(1, "abd", "abc"), 'a', "abc");
+    current.removed = Vec::from_iter("bcd".chars().map(u64::from));
+    for (member, expected) in [('b', Some(Precedence::Force)), ('c', None)] {
+        let mut other = forced(&standing(1, "abc", "abc"), member, "abc");
+        other.forks[0].overrides = current.history.id;
+        assert_eq!(must_yield(&current, &other), expected);
+    }
 }
 
 #[test]

@@ -18,7 +18,7 @@ use std::time::Duration;
 use self::refusals::Refusals;
 use self::standing::{checksums_of, own_list, standing};
 use crate::api::command::{NewHistory, Request};
-use crate::api::history::{Fork, Position};
+use crate::api::history::Fork;
 use crate::api::join::{
     ClusterDescription, Intent, JoinRequest, JoinResponse, MemberList, Verdict,
 };
@@ -61,7 +61,7 @@ pub(crate) struct Survey {
     awaited: BTreeSet<String>,
     /// See [`Standing::contested_revision`].
     contested_revision: Option<i64>,
-    /// The members that have been removed from this history, as another member has answered.
+    /// The members that this history has removed or is removing, as another member has answered.
     missed_removals: BTreeSet<u64>,
     refusals: Refusals,
     /// Whether the membership has other URLs for this member than it advertises, so that it may be a copy.
@@ -271,6 +271,7 @@ impl Survey {
         };
         let mut own = self.standing(cx);
         own.removed.extend(&self.missed_removals);
+        own.removed.extend(&own.unapplied_removals);
         let Some(other) = details.standing else {
             let is_same = self.handle_old_release(&own, (round, url), &cluster);
             let is_removed = verdict == Verdict::Removed && !own.has_yielded && is_same;
@@ -298,7 +299,7 @@ impl Survey {
         // A member that was added and has never started has no name yet, and its machine may still run anything.
         // Only a cluster with nothing to lose takes its word.
         let is_named = addresses(cx, &own).any(|it| it == (&*other.member.name, &*url));
-        let is_evidence = is_named || own.last_write == Position::default();
+        let is_evidence = is_named || own.is_unused();
         let action = is_evidence
             .then(|| self.judge(cx, &own, (&url, &other)))
             .flatten();
@@ -323,7 +324,8 @@ impl Survey {
         if other.has_yielded || other.history.id == 0 {
             return None;
         }
-        let resumes = self.handle_removals(own, &other.removed);
+        let removed = [&other.removed[..], &other.unapplied_removals].concat();
+        let resumes = self.handle_removals(own, &removed);
         if own.has_yielded {
             return resumes.then_some(Action::Resume);
         }
@@ -362,8 +364,7 @@ impl Survey {
     /// Notes the removals that a member of this history knows of. Returns whether they void the force to which this member
     /// has yielded.
     fn handle_removals(&mut self, own: &Standing, removed: &[u64]) -> bool {
-        self.missed_removals
-            .extend(removed.iter().filter(|it| !own.removed.contains(it)));
+        self.missed_removals.extend(removed);
         let yielded = self.yielded.as_ref().filter(|it| !it.ignores_force);
         yielded.is_some_and(|it| removed.contains(&it.forced_member))
             && !removed.contains(&own.member.id)

@@ -1,6 +1,7 @@
 //! Operators' mistakes that would leave two clusters, or give up acknowledged writes.
 
 mod late_forces;
+mod unused_clusters;
 
 use std::fs;
 use std::time::Duration;
@@ -199,27 +200,6 @@ async fn old_volumes_keep_a_role_that_they_added_after_a_force() {
         member.connect().await.auth.role_add(role).await.unwrap();
     })
     .await;
-}
-
-#[tokio::test]
-async fn new_machines_that_bootstrap_beside_a_growing_member_yield_to_it() {
-    let mut cluster = managed(3, &[]);
-    let first = &mut cluster.members[0];
-    first.set_cluster(&only(first), "auto");
-    first.start();
-    writes(first, "first").await;
-    first.stop();
-    let list = cluster.initial_cluster();
-    cluster.set_initial_clusters("new");
-    cluster.members[0].set_cluster(&list, "auto");
-    cluster.members[0].start();
-    cluster.members[1..]
-        .iter_mut()
-        .for_each(ServerProcess::spawn);
-    for member in &mut cluster.members[1..] {
-        yields(member, "has the better claim").await;
-    }
-    writes(&cluster.members[0], "second").await;
 }
 
 #[tokio::test]

@@ -5,7 +5,6 @@ use std::time::Duration;
 use super::standing::{checksums_of, own_list};
 use super::{Action, refusals};
 use crate::api::command::Request;
-use crate::api::history::Position;
 use crate::api::join::MemberList;
 use crate::api::standing::{Answer, Details, Question, Yielded};
 use crate::member::requests::pending_proposals::Proposer;
@@ -54,11 +53,11 @@ impl Member {
 
     /// Stops the first member of a cluster that has grown, if it has lost its data and has bootstrapped again. It then knows
     /// no address to ask. An old volume makes the same claim against a reinstalled cluster, so a member that has had a
-    /// write believes only a sender whose cluster `serves` and lists it.
+    /// key believes only a sender whose cluster `serves` and lists it.
     pub(in crate::member) fn stop_if_outgrown(&mut self, sender: u64, serves: bool) {
         if let Some(last) = self.cluster.peer_directories.claim_of(&self.cx, sender)
             && !self.is_stopped
-            && (serves || self.cluster.survey.standing(&self.cx).last_write == Position::default())
+            && (serves || self.cluster.survey.standing(&self.cx).is_unused())
         {
             self.stop(last);
         }

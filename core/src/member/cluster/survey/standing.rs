@@ -63,6 +63,7 @@ pub(super) fn standing(cx: &Context, has_yielded: bool) -> Standing {
         },
         forks: cluster.forks(),
         removed: data.state.removed().iter().copied().collect(),
+        unapplied_removals: tail.removals,
         members: members.collect(),
         learners: learners.map(|it| it.id).collect(),
         list: match &*cluster.desired_list {

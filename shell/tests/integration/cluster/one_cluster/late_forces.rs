@@ -1,6 +1,8 @@
 //! Forces that come too late: of a member that has yielded, of an old volume, and of a member that was removed.
 
 use metastore_proto::etcdserverpb::MemberRemoveRequest;
+use metastore_test_support::json_client::{JsonClient, bytes};
+use serde_json::json;
 
 use super::*;
 
@@ -92,4 +94,53 @@ async fn the_force_of_a_removed_member_does_not_stop_one_that_has_missed_the_rem
         late.stderr().matches("restarting to serve again").count(),
         1
     );
+}
+
+/// A start applies nothing from a compare of values on disk onwards, until there is a leader.
+#[tokio::test]
+async fn a_removal_counts_before_a_restarted_member_has_applied_it_again() {
+    let mut cluster = Cluster::of(
+        4,
+        &[
+            "--strict-reconfig-check=false",
+            "--value-memory-bytes=500000",
+        ],
+    );
+    cluster.start();
+    let [removed, late, a, b] = &mut cluster.members[..] else {
+        unreachable!("there are four")
+    };
+    late.stop();
+    writes(a, "before").await;
+    for number in 0..12 {
+        put(a, &format!("v{number}"), &"x".repeat(100_000))
+            .await
+            .unwrap();
+    }
+    let client = JsonClient::new(&a.client_url());
+    client.ok("Defragment", json!({})).await;
+    let compare = json!({"key": bytes("v"), "range_end": bytes("w"), "target": "VALUE"});
+    let write = json!({"request_put": {"key": bytes("k")}});
+    client
+        .ok("Txn", json!({"compare": [compare], "failure": [write]}))
+        .await;
+    client
+        .ok(
+            "MemberRemove",
+            json!({"ID": identity_of(removed).member_id.to_string()}),
+        )
+        .await;
+    writes(a, "after").await;
+    [&mut *removed, a, b]
+        .into_iter()
+        .for_each(ServerProcess::kill);
+    removed.set_cluster(&only(removed), "new");
+    removed.set_extra_flags(FORCE);
+    removed.start();
+    for member in [&mut *a, late] {
+        member.spawn();
+        sleep(Duration::from_secs(3)).await;
+    }
+    assert!(has(a, "after").await);
+    assert!(!a.stderr().contains("restarting to serve again"));
 }
