@@ -140,6 +140,13 @@ impl AuthStore {
             .ok_or(AuthError::NoPasswordUser)
     }
 
+    /// Whether the user was created without a password, and so can never get one.
+    pub fn is_passwordless(&self, user: &str) -> bool {
+        self.users
+            .get(user)
+            .is_some_and(|it| it.password_hash.is_none())
+    }
+
     /// Applies a change that has already been authorized. A change without effect keeps the auth revision, and so does
     /// not invalidate any JWT.
     ///

@@ -86,7 +86,7 @@ async fn hand_over(admin: Arc<AdminState>, drain: Drain) {
         let mut pause = LEADER_CHECK_INTERVAL;
         if admin.context.published().leader == Some(id) {
             let members = status::of_all(&admin).await.unwrap_or_default();
-            match successors(id, &members).min_by_key(|it| it.lag) {
+            match next_leader(id, &members) {
                 // After a failure it still leads, and tries again.
                 Some(next) => drop(admin.context.member.transfer_leader(None, next.id).await),
                 None => pause = Duration::from_secs(1),
@@ -122,6 +122,11 @@ async fn dependents(admin: &AdminState, is_forced: bool) -> Result<Vec<String>, 
 /// The other voters that work and stay.
 fn successors(id: u64, members: &[MemberStatus]) -> impl Iterator<Item = &MemberStatus> {
     members.iter().filter(move |it| it.id != id && stays(it))
+}
+
+/// A member in trouble would hand the leadership on, perhaps back to this one.
+fn next_leader(id: u64, members: &[MemberStatus]) -> Option<&MemberStatus> {
+    successors(id, members).min_by_key(|it| (it.has_trouble, it.lag))
 }
 
 fn stays(member: &MemberStatus) -> bool {
@@ -249,6 +254,13 @@ mod tests {
         assert!(lack_of_quorum(0, &five).is_some());
         five[0].is_learner = true;
         assert_eq!(lack_of_quorum(0, &five), None);
+    }
+
+    #[test]
+    fn a_member_in_trouble_is_the_last_choice_for_the_leadership() {
+        let mut all = members(3);
+        (all[1].has_trouble, all[2].lag) = (true, 1);
+        assert_eq!(next_leader(0, &all).map(|it| it.id), Some(2));
     }
 
     #[test]

@@ -64,7 +64,13 @@ impl RootUser {
             if member.published().auth.roles_of(ROOT).is_err() {
                 return Err(error);
             }
-            propose(AuthChange::UserChangePassword(user.clone())).await?;
+            if member.published().auth.is_passwordless(ROOT) {
+                // A change of its password would succeed without any effect, and root would be locked out.
+                propose(AuthChange::UserDelete(ROOT.into())).await?;
+                propose(AuthChange::UserAdd(user.clone())).await?;
+            } else {
+                propose(AuthChange::UserChangePassword(user.clone())).await?;
+            }
         }
         propose(AuthChange::UserGrantRole(AuthUserGrantRoleRequest {
             user: ROOT.into(),

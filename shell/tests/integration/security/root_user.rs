@@ -57,10 +57,13 @@ async fn no_client_is_served_before_auth_is_enabled_and_a_later_password_stays()
 
 #[tokio::test]
 async fn a_root_user_of_a_cluster_without_auth_gets_the_password() {
+    gets_the_password(json!({"name": "root", "password": "other"})).await;
+    gets_the_password(json!({"name": "root", "options": {"no_password": true}})).await;
+}
+
+async fn gets_the_password(user: serde_json::Value) {
     let (mut server, client) = start(&FLAGS[1..]);
-    client
-        .ok("UserAdd", json!({"name": "root", "password": "other"}))
-        .await;
+    client.ok("UserAdd", user).await;
     server.stop();
     server.set_extra_flags(FLAGS);
     server.set_variable("PASSWORD", "secret-root");
