@@ -86,6 +86,31 @@ impl Location {
         Ok(names::folders(&self.paths().await?))
     }
 
+    /// The local folders below that of `cluster` whose member did not finish its first file, which [`Self::folders`] does not
+    /// show. Each comes with the time of its last change in milliseconds since the Unix epoch.
+    pub fn unfinished_series(&self, cluster: &str) -> Vec<(Folder, i64)> {
+        let Storage::Directory(directory) = &self.storage else {
+            return Vec::new();
+        };
+        let children = |it: PathBuf| {
+            fs::read_dir(it)
+                .into_iter()
+                .flatten()
+                .flatten()
+                .map(|it| it.path())
+        };
+        let unfinished = |series| {
+            let [file] = <[_; 1]>::try_from(Vec::from_iter(children(series))).ok()?;
+            let path = file.strip_prefix(directory).ok()?.to_str()?;
+            let (path, stored) = (path.strip_suffix(UNFINISHED)?, file.metadata().ok()?);
+            let folder = names::folders(&[(path.into(), stored.len())]).pop()?;
+            let changed = DateTime::<Utc>::from(stored.modified().ok()?);
+            Some((folder, changed.timestamp_millis()))
+        };
+        let series = children(directory.join(cluster)).flat_map(children);
+        series.filter_map(unfinished).collect()
+    }
+
     /// Whether there is any backup, even one that only an earlier release can restore.
     pub(crate) async fn has_backups(&self) -> Result<bool> {
         let paths = self.paths().await?;

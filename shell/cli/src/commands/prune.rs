@@ -61,22 +61,25 @@ impl Prune {
         let verb = if self.yes { "deleted" } else { "would delete" };
         let (mut count, mut bytes, mut failures) = (0, 0, 0);
         for folder in backups.folders.iter().filter(|it| !pruning.is_current(it)) {
-            let name = format!("{} ({})", folder.path, BinaryBytes(folder.bytes));
             match plan(&backups, &pruning, folder, &mut successors).await {
                 Ok((batches, successor)) => {
-                    if self.yes {
-                        let removed = backups.location.remove_series(&folder.path, &batches);
-                        removed
-                            .await
-                            .with_context(|| format!("cannot delete {name}"))?;
-                    }
+                    let name = self.delete(&backups, folder, &batches).await?;
                     say!("{verb} {name}: {successor} continues it");
                     (count, bytes) = (count + 1, bytes + folder.bytes);
                 }
                 Err(reason) => {
-                    say!("keeping {name}: {reason:#}");
+                    say!("keeping {}: {reason:#}", name_of(folder));
                     failures += usize::from(!reason.is::<Kept>());
                 }
+            }
+        }
+        for (folder, changed_ms) in backups.location.unfinished_series(&pruning.cluster) {
+            if pruning.last_file(&folder) == Err(Kept::Unverified)
+                && changed_ms <= pruning.before_ms
+            {
+                let name = self.delete(&backups, &folder, &[]).await?;
+                say!("{verb} {name}: its member never finished a file");
+                (count, bytes) = (count + 1, bytes + folder.bytes);
             }
         }
         let hint = if self.yes || count == 0 {
@@ -103,6 +106,21 @@ impl Prune {
         Ok(())
     }
 
+    /// Deletes only with `--yes`. Returns the name of the folder.
+    async fn delete(
+        &self,
+        backups: &BackupSource,
+        folder: &Folder,
+        batches: &[Vec<Object>],
+    ) -> Result<String> {
+        let name = name_of(folder);
+        if self.yes {
+            let removed = backups.location.remove_series(&folder.path, batches).await;
+            removed.with_context(|| format!("cannot delete {name}"))?;
+        }
+        Ok(name)
+    }
+
     async fn ask_quorum(&self) -> Result<Pruning> {
         let client = self.cluster.connect().await?;
         let list = client
@@ -118,6 +136,10 @@ impl Prune {
             before_ms: Utc::now().timestamp_millis() - i64::try_from(self.older_than.as_millis())?,
         })
     }
+}
+
+fn name_of(folder: &Folder) -> String {
+    format!("{} ({})", folder.path, BinaryBytes(folder.bytes))
 }
 
 /// The latest series of each member, and those that were written last first. A member has left its earlier series, for

@@ -177,7 +177,7 @@ impl Restore {
 /// The member to restore, whose directories have been checked to be empty.
 pub(super) struct Destination {
     config: Config,
-    /// Where temporary files go: the data directory, or its nearest ancestor that exists.
+    /// Where temporary files go: the folder `member`, which may be a mount point, or its nearest ancestor that exists.
     pub(super) folder: PathBuf,
 }
 
@@ -189,8 +189,8 @@ impl Destination {
             "give all members the same new --initial-cluster-token, such as the date and time; it distinguishes the cluster from earlier restores"
         );
         check_empty(&config)?;
-        let data_dir = path::absolute(&config.data_dir)?;
-        let existing = data_dir.ancestors().find(|it| it.exists());
+        let member = path::absolute(config.data_dir.join("member"))?;
+        let existing = member.ancestors().find(|it| it.exists());
         let folder = existing.expect("the root exists").to_owned();
         Ok(Self { config, folder })
     }
@@ -252,13 +252,15 @@ impl Destination {
         let (data_dir, wal_dir) = (&self.config.data_dir, &self.config.wal_dir);
         check_empty(&self.config)?;
         let is_new = !data_dir.exists();
-        // The files of a replaced member must survive the cleanup below.
-        let mut earlier = contents(data_dir).unwrap_or_default();
-        earlier.retain(|it| !it.ends_with("member"));
+        // Whatever a former member or the operator has left must survive the cleanup below. `snap` and `wal` are empty.
+        let member = &data_dir.join("member");
+        let mut own_directories = vec![member, data_dir];
+        let mut earlier =
+            Vec::from_iter(own_directories.iter().flat_map(|it| contents(it)).flatten());
+        earlier.retain(|it| *it != member.join("snap") && *it != member.join("wal"));
         let mut data = DataDir::open(data_dir)?;
         let taken = |dir: &Path| format!("another process has just filled {}", dir.display());
         ensure!(data.identity().is_none(), taken(data_dir));
-        let mut own_directories = vec![data_dir];
         let fill = || {
             data.move_into_member()?;
             if let Some(dir) = wal_dir {
@@ -283,7 +285,11 @@ impl Destination {
         fill().inspect_err(|_| {
             // Errors of the cleanup are ignored, so that the original error is reported.
             let paths = own_directories.iter().flat_map(|it| contents(it)).flatten();
-            for path in paths.filter(|it| !earlier.contains(it)) {
+            let is_set_aside = |it: &Path| {
+                it.extension()
+                    .is_some_and(|it| it.to_string_lossy().starts_with("former-"))
+            };
+            for path in paths.filter(|it| !earlier.contains(it) && !is_set_aside(it)) {
                 let _ = fs::remove_file(&path).or_else(|_| fs::remove_dir_all(&path));
             }
             let _ = is_new.then(|| fs::remove_dir(data_dir));

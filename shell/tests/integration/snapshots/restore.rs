@@ -98,6 +98,26 @@ async fn a_refused_restore_leaves_nothing_behind() {
 }
 
 #[tokio::test]
+async fn a_failed_restore_keeps_what_was_renamed_inside_the_folder_member() {
+    let folder = files_of_etcd("3.6.17").await;
+    let mut server = folder.restored("snapshot").await;
+    server.stop();
+    let member = server.data_dir().join("member");
+    let identity = fs::read(member.join("identity")).unwrap();
+    for name in ["snap", "wal"] {
+        fs::rename(member.join(name), member.join(name).with_extension("old")).unwrap();
+    }
+    let command = super::restore_command(&server, "snapshot --wal-dir /proc/none");
+    folder.fails(&command, "WAL directory");
+    assert!(member.join("snap.old").exists() && member.join("wal.old").exists());
+    let mut files = fs::read_dir(&member).unwrap().flatten();
+    assert!(files.any(|it| fs::read(it.path()).is_ok_and(|it| it == identity)));
+    folder
+        .restore(&program_under_test(), "snapshot", server)
+        .await;
+}
+
+#[tokio::test]
 async fn after_a_bump_old_watchers_have_to_list_again() {
     let folder = files_of_etcd("3.6.17").await;
     let bumped = folder

@@ -114,6 +114,20 @@ async fn the_series_of_a_former_member_goes_only_if_every_condition_holds() {
 
     prints("--yes", "deleted 1 series").await;
     assert!(!marker.ancestors().nth(2).unwrap().exists());
+
+    // A member that left during its first snapshot has only a file that no listing shows.
+    let current = status(&cluster.members[1]).await.unwrap().header.unwrap();
+    let unfinished = [id, current.member_id].map(|member| {
+        let name = before[0].replace(&format!("/{id:x}/"), &format!("/{member:x}/"));
+        let path = folder.path(&(name + "#1"));
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
+        fs::write(&path, "half").unwrap();
+        path
+    });
+    prints("--yes --older-than 1h", "deleted 0 series").await;
+    prints("", "would delete 1 series").await;
+    prints("--yes", "never finished a file").await;
+    assert_eq!(unfinished.map(|it| it.exists()), [false, true]);
     assert!(
         restore(&folder, KEYS_A)
             .await
