@@ -1,4 +1,4 @@
-//! The faults, of which each run has one.
+//! The faults of a cluster of three.
 
 use std::time::Duration;
 use std::{env, fs, io};
@@ -17,6 +17,7 @@ use crate::members::Members;
 pub(crate) enum Fault {
     KillSoleMember,
     KillAll,
+    KillQuorum,
     KillLeader,
     KillFollower,
     Pause,
@@ -31,9 +32,9 @@ pub(crate) enum Fault {
 }
 
 #[rustfmt::skip]
-pub(crate) const FAULTS: [Fault; 13] = [
+pub(crate) const FAULTS: [Fault; 14] = [
     KillSoleMember, KillAll, KillLeader, KillFollower, Pause, Partition, OneWayPartition, Delay, Resets, ReplaceDisk,
-    GrowAndShrink, FullDisk, Upgrade,
+    GrowAndShrink, FullDisk, KillQuorum, Upgrade,
 ];
 
 impl Fault {
@@ -58,17 +59,17 @@ impl Fault {
         3
     }
 
-    /// Injects the fault and ends it.
-    pub(crate) async fn inject(self, members: &mut Members, random: &mut Random) {
-        let leader = members.cluster.leader().await;
+    /// Injects the fault and ends it. Its victim is the leader or the next member.
+    pub(crate) async fn inject(self, members: &mut Members, leader: usize, random: &mut Random) {
         let (follower, links) = ((leader + 1) % 3, members.links.clone());
         let victim = *random.pick(&[leader, leader, follower]);
         let peers = [(victim + 1) % 3, (victim + 2) % 3];
         let time = Duration::from_millis(500 + random.below(2000));
         match self {
             KillSoleMember | KillAll => restart(members, 0..members.voters, time / 10).await,
-            KillLeader => restart(members, leader..leader + 1, time).await,
-            KillFollower => restart(members, follower..follower + 1, time).await,
+            KillLeader => restart(members, [leader], time).await,
+            KillFollower => restart(members, [follower], time).await,
+            KillQuorum => restart(members, [leader, follower], time).await,
             Pause => {
                 members.cluster.members[victim].signal(libc::SIGSTOP);
                 sleep(time).await;
@@ -118,7 +119,11 @@ impl Fault {
     }
 }
 
-async fn restart(members: &mut Members, indexes: std::ops::Range<usize>, pause: Duration) {
+async fn restart(
+    members: &mut Members,
+    indexes: impl IntoIterator<Item = usize> + Clone,
+    pause: Duration,
+) {
     members.kill(indexes.clone());
     sleep(pause).await;
     members.start(indexes);

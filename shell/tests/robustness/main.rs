@@ -6,6 +6,7 @@
 mod faults;
 mod members;
 mod raft_log;
+mod soak;
 
 use std::fs::File;
 use std::time::Duration;
@@ -59,7 +60,15 @@ async fn etcds_validators_accept_every_history() {
 
 async fn run(fault: Fault, traffic: &str, random: &mut Random, keeps_files: bool) -> String {
     let folder = tempfile::tempdir().unwrap();
-    let mut members = Members::new(folder.path(), traffic == "long-values");
+    let mut flags = vec![
+        "--heartbeat-interval=50",
+        "--election-timeout=500",
+        "--snapshot-count=50",
+        "--snapshot-catchup-entries=20",
+        "--watch-progress-notify-interval=100ms",
+    ];
+    flags.extend((traffic == "long-values").then_some("--value-memory-bytes=0"));
+    let mut members = Members::new(folder.path(), &flags, None);
     let segments = Segments::collect(members.cluster.members.iter().map(|it| it.data_dir()));
     let voters = fault.prepare(&mut members);
     members.resize(voters).await;
@@ -76,7 +85,8 @@ async fn run(fault: Fault, traffic: &str, random: &mut Random, keeps_files: bool
     });
     assert_eq!(judge.receive(), "started");
     sleep(Duration::from_millis(1000 + random.below(500))).await;
-    fault.inject(&mut members, random).await;
+    let leader = members.cluster.leader().await;
+    fault.inject(&mut members, leader, random).await;
     members.wait_for_voters().await;
     // The clients wait for a second before they reconnect.
     sleep(Duration::from_secs(2)).await;

@@ -4,7 +4,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use metastore_links::Links;
-use metastore_proto::etcdserverpb::MemberListRequest;
+use metastore_proto::etcdserverpb::{MemberListRequest, MoveLeaderRequest};
+use metastore_test_support::certificates::Authority;
 use metastore_test_support::cluster::{Cluster, status};
 use metastore_test_support::eventually::eventually;
 
@@ -17,21 +18,18 @@ pub(crate) struct Members {
 }
 
 impl Members {
-    pub(crate) fn new(folder: &Path, evicts_values: bool) -> Self {
-        let mut flags = vec![
-            "--heartbeat-interval=50",
-            "--election-timeout=500",
-            "--snapshot-count=50",
-            "--snapshot-catchup-entries=20",
-            "--watch-progress-notify-interval=100ms",
-        ];
-        flags.extend(evicts_values.then_some("--value-memory-bytes=0"));
-        let (mut cluster, list) = (Cluster::of(5, &flags), folder.join("members"));
+    pub(crate) fn new(folder: &Path, flags: &[&str], tls: Option<&Authority>) -> Self {
+        let (mut cluster, list) = (Cluster::of(5, flags), folder.join("members"));
         let links = Links::open(&Vec::from_iter(
             cluster.members.iter().map(|it| it.peer_address()),
         ));
         for (index, member) in cluster.members.iter_mut().enumerate() {
-            member.advertise_peer_url(&format!("http://{}", links.address(index)));
+            if let Some(authority) = tls {
+                member.use_tls(&authority.flags());
+                member.set_client_tls(authority.client("server"));
+            }
+            let scheme = tls.map_or("http", |_| "https");
+            member.advertise_peer_url(&format!("{scheme}://{}", links.address(index)));
             member.set_cluster_file(&list);
         }
         Self {
@@ -54,6 +52,19 @@ impl Members {
         indexes
             .into_iter()
             .for_each(|it| self.cluster.members[it].kill());
+    }
+
+    /// Makes this member the leader. Just after a fault, an election may come in between.
+    pub(crate) async fn lead(&self, index: usize) {
+        eventually("a transfer of the leadership", async || {
+            let known = status(&self.cluster.members[index]).await?;
+            let target_id = known.header.unwrap().member_id;
+            let leader = &self.cluster.members[self.cluster.leader().await];
+            let mut client = leader.connect().await.maintenance;
+            let moved = client.move_leader(MoveLeaderRequest { target_id }).await;
+            moved.map_err(|it| it.to_string())
+        })
+        .await;
     }
 
     /// Changes the list, and waits until the cluster has followed it.

@@ -19,8 +19,11 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
+	"strings"
 	"time"
 
+	"github.com/anishathalye/porcupine"
 	"go.etcd.io/etcd/server/v3/storage/wal"
 	"go.etcd.io/etcd/tests/v3/robustness/model"
 	"go.etcd.io/etcd/tests/v3/robustness/report"
@@ -58,6 +61,7 @@ func run(kind, folder string, endpoints []string) (string, error) {
 	if err != nil {
 		return "", err
 	}
+	dropRefused(reports)
 	config := validate.Config{ExpectRevisionUnique: kinds[kind].ExpectUniqueRevision()}
 	result := validate.ValidateAndReturnVisualize(logger, config, reports, committed, linearizationTimeout)
 	// result.Error() is also nil for a validator that has not run.
@@ -78,6 +82,18 @@ func run(kind, folder string, endpoints []string) (string, error) {
 		return "", errors.New("only " + summary)
 	}
 	return "clean: " + summary, unfinished
+}
+
+// dropRefused removes the requests that failed with "no leader". The model lets any failed write take effect at any later
+// time, and a member with a full disk refuses so many that the search may not end. Their removal makes the check stricter,
+// because one that did take effect would now be a violation.
+func dropRefused(reports []report.ClientReport) {
+	for index := range reports {
+		client := &reports[index]
+		client.KeyValue = slices.DeleteFunc(client.KeyValue, func(it porcupine.Operation) bool {
+			return strings.HasSuffix(it.Output.(model.MaybeEtcdResponse).Error, "etcdserver: no leader")
+		})
+	}
 }
 
 func count(reports []report.ClientReport) (operations, events int) {

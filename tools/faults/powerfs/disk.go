@@ -2,7 +2,6 @@ package main
 
 import (
 	"maps"
-	"regexp"
 	"slices"
 	"strings"
 	"sync"
@@ -21,8 +20,8 @@ type disk struct {
 	pending   []change
 	stepsLeft int
 	// The step at which the power has failed, if it has.
-	failed  string
-	ignored *regexp.Regexp
+	failed       string
+	refusesLinks bool
 }
 
 // node is a file or a directory, as a process sees it and as it is on the medium.
@@ -80,10 +79,8 @@ func (d *disk) fsync(n *node) bool {
 	if d.failed != "" || !strings.HasSuffix(n.name, ".wal") && !d.step("fsync "+n.name) {
 		return false
 	}
-	if d.ignored == nil || !d.ignored.MatchString(n.name) {
-		n.flush(func() bool { return true })
-		d.commit(func(at place) bool { return at.dir == n })
-	}
+	n.flush(func() bool { return true })
+	d.commit(func(at place) bool { return at.dir == n })
 	return true
 }
 

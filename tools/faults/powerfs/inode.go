@@ -94,6 +94,9 @@ func (i *inode) Create(ctx context.Context, name string, _, mode uint32, out *fu
 func (i *inode) Link(ctx context.Context, target fs.InodeEmbedder, name string, out *fuse.EntryOut) (*fs.Inode, syscall.Errno) {
 	i.disk.Lock()
 	defer i.disk.Unlock()
+	if i.disk.refusesLinks {
+		return nil, syscall.EPERM
+	}
 	return i.add(ctx, name, target.(*inode).node, out)
 }
 

@@ -5,8 +5,8 @@
 // It answers each line of its input with one line, and unmounts at the end of the input:
 //
 //	sync            makes everything durable
-//	fail-after N    fails all operations from the Nth step on; see disk.step
-//	ignore REGEXP   skips the fsyncs of the files and directories whose names match, to prove that a test notices
+//	fail-after N    fails all operations from the Nth step on, or at once for 0; see disk.step
+//	refuse-links    refuses hard links until the next cycle
 //	cycle           loses the power and mounts what is left; answers "during" and the failed step, or "idle"
 package main
 
@@ -17,7 +17,6 @@ import (
 	"log"
 	"math/rand/v2"
 	"os"
-	"regexp"
 	"strconv"
 	"strings"
 	"syscall"
@@ -55,14 +54,16 @@ func main() {
 		case "sync":
 			d.settle(func() bool { return true })
 		case "fail-after":
-			d.stepsLeft = must(strconv.Atoi(argument))
-		case "ignore":
-			d.ignored = regexp.MustCompile(argument)
+			if d.stepsLeft = must(strconv.Atoi(argument)); d.stepsLeft == 0 {
+				d.failed = cmp.Or(d.failed, "idle")
+			}
+		case "refuse-links":
+			d.refusesLinks = true
 		case "cycle":
 			answer = cmp.Or(d.failed, "idle")
 			share := []float64{0, 0, 0.5, 0.9}[random.IntN(4)]
 			d.settle(func() bool { return random.Float64() < share })
-			d.stepsLeft, d.failed = 0, ""
+			d.stepsLeft, d.failed, d.refusesLinks = 0, "", false
 		default:
 			log.Panic("unknown command ", command)
 		}

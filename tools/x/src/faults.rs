@@ -3,7 +3,9 @@
 use crate::command::{Child, Failure, Outcome, at_root};
 use crate::mutants::{build_server, take_number};
 use crate::tools;
-use crate::verbs::{cargo_test, misuse};
+use crate::verbs::{build_release, cargo_test, misuse, words};
+
+const ROBUSTNESS: &str = "--test robustness -- --nocapture";
 
 /// The commit of release 0.2.0, from which the rolling upgrade starts.
 const OLDEST_RELEASE: &str = "433b0ef2";
@@ -19,13 +21,13 @@ const MUTANTS: [&str; 5] = [
 ];
 
 pub(crate) fn robustness(arguments: &[String]) -> Outcome {
+    if arguments == ["--quick"] {
+        build("judge")?;
+        // These runs have each kind of traffic, and need no build of the oldest release.
+        return tests(ROBUSTNESS, &words("--seed 1 --runs 5"))?.run();
+    }
     let is_proof = arguments == ["--mutants"];
-    let test = || {
-        tests(
-            "--test robustness -- --nocapture",
-            if is_proof { &[] } else { arguments },
-        )
-    };
+    let test = || tests(ROBUSTNESS, if is_proof { &[] } else { arguments });
     test()?;
     build("judge")?;
     let oldest = oldest_release()?;
@@ -44,20 +46,35 @@ pub(crate) fn robustness(arguments: &[String]) -> Outcome {
 }
 
 pub(crate) fn power_loss(arguments: &[String]) -> Outcome {
-    let test = match arguments == ["--mutants"] {
-        true => tests("--test power_loss -- --ignored", &[])?,
-        false => tests(
-            "--test power_loss -- --nocapture --skip acknowledged_writes::",
-            arguments,
-        )?,
+    let all = "--test power_loss -- --nocapture --skip acknowledged_writes::";
+    let test = match arguments == ["--quick"] {
+        true => tests(&format!("{all} --skip tasks::"), &words("--runs 20"))?,
+        false => tests(all, arguments)?,
     };
-    tools::etcd()?;
-    build("powerfs")?;
+    prepare_power_loss()?;
     test.run()
 }
 
-fn tests(words: &str, arguments: &[String]) -> Result<Child, Failure> {
-    let (mut test, rest) = (cargo_test(words), &mut arguments.to_vec());
+pub(crate) fn prepare_power_loss() -> Outcome {
+    tools::etcd()?;
+    build("powerfs")
+}
+
+pub(crate) fn soak(arguments: &[String]) -> Outcome {
+    let rest = &mut arguments.to_vec();
+    let minutes = take_number(rest, "--minutes")?.unwrap_or(120);
+    if !rest.is_empty() {
+        return Err(misuse("expected only --minutes N"));
+    }
+    let program = std::env::var("METASTORE_TEST_PROGRAM").or_else(|_| build_release())?;
+    cargo_test("--test robustness -- --nocapture --ignored")
+        .variable("METASTORE_TEST_MINUTES", minutes.to_string())
+        .variable("METASTORE_TEST_PROGRAM", program)
+        .run()
+}
+
+fn tests(selection: &str, arguments: &[String]) -> Result<Child, Failure> {
+    let (mut test, rest) = (cargo_test(selection), &mut arguments.to_vec());
     for (flag, variable) in [
         ("--runs", "METASTORE_TEST_RUNS"),
         ("--seed", "METASTORE_TEST_SEED"),
@@ -68,7 +85,7 @@ fn tests(words: &str, arguments: &[String]) -> Result<Child, Failure> {
     }
     rest.is_empty()
         .then_some(test)
-        .ok_or_else(|| misuse("expected --runs N and --seed N, or only --mutants"))
+        .ok_or_else(|| misuse("expected --runs N and --seed N"))
 }
 
 fn build(program: &str) -> Outcome {

@@ -4,6 +4,7 @@
 //! The mutants are the patches in `sim/mutants`, or a random draw. They exist only in a copy of the source tree.
 
 mod draw;
+mod fsync;
 mod patch;
 mod score;
 mod search;
@@ -15,6 +16,7 @@ use std::path::PathBuf;
 
 use crate::command::{Failure, Outcome};
 use crate::verbs::misuse;
+pub(crate) use fsync::fsyncs;
 use score::Score;
 pub(crate) use tree::MANIFEST;
 
@@ -80,16 +82,14 @@ pub(crate) fn mutants(arguments: &[String]) -> Outcome {
             draw::draw(seed, usize::try_from(count).unwrap_or(usize::MAX))?,
             seeds.unwrap_or(DRAWN_SEEDS),
         ),
-        None => (
-            patch::read_all().map_err(Failure::new)?,
-            seeds.unwrap_or(SEEDS),
-        ),
+        None => (stored()?, seeds.unwrap_or(SEEDS)),
     };
     check_names(&all, names)?;
     tree::build(&all)?;
     // A known miss takes all its seeds and cannot fail, so a sample has none.
     let chosen = all
         .iter()
+        .filter(|it| !it.name.starts_with(fsync::PREFIX) || names.contains(&it.name))
         .filter(|it| every == 1 || it.missed.is_none())
         .step_by(usize::try_from(every).unwrap_or(usize::MAX))
         .filter(|it| names.is_empty() || names.contains(&it.name));
@@ -135,14 +135,21 @@ fn check_patches(verdicts: &[(&Mutant, Verdict)], is_all: bool) -> Outcome {
 
 /// Builds the simulator with all patches, among which `names` must be, and returns its path.
 pub(crate) fn build(names: &[String]) -> Result<PathBuf, Failure> {
-    let all = patch::read_all().map_err(Failure::new)?;
+    let all = stored()?;
     check_names(&all, names)?;
     tree::build(&all).map(|()| tree::program())
 }
 
 /// Builds the server with all patches, and returns its path.
 pub(crate) fn build_server() -> Result<PathBuf, Failure> {
-    tree::build_server(&patch::read_all().map_err(Failure::new)?)
+    tree::build_server(&stored()?)
+}
+
+/// The patches and the removed fsyncs share one build.
+fn stored() -> Result<Vec<Mutant>, Failure> {
+    let mut all = patch::read_all().map_err(Failure::new)?;
+    all.extend(fsync::removals().map_err(Failure::new)?);
+    Ok(all)
 }
 
 fn check_names(all: &[Mutant], names: &[String]) -> Outcome {

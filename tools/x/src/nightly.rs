@@ -9,7 +9,7 @@ use std::time::Instant;
 
 use crate::command::{Child, Failure, Outcome, at_root};
 use crate::tools;
-use crate::verbs::{cargo_test, misuse};
+use crate::verbs::{build_release, cargo_test, misuse};
 
 type Part = (&'static str, fn() -> Outcome);
 
@@ -29,7 +29,7 @@ const PARTS: &[Part] = &[
     ("robustness", || x("robustness --runs 200")),
     ("robustness-mutants", || x("robustness --mutants")),
     ("power-loss", || x("power-loss --runs 1000")),
-    ("power-loss-mutants", || x("power-loss --mutants")),
+    ("fsyncs", || x("fsyncs")),
     ("certificates", certificates),
     ("releases", || x("releases")),
     ("clients", || x("clients etcd-e2e vitess cilium")),
@@ -38,9 +38,10 @@ const PARTS: &[Part] = &[
     ("interleavings", || cargo_test("--lib interleavings").variable("METASTORE_TEST_ROUNDS", "20").run()),
     ("cost", cost),
     ("memory", || x("compare --suite memory --memory-limit 512 --only metastore")),
-    ("control-plane", || build_release().and_then(|()| Child::new("bash", "shell/tests/deployment/run control_plane").run())),
+    ("control-plane", || build_release().and_then(|_| Child::new("bash", "shell/tests/deployment/run control_plane").run())),
     ("kubelet", || x("kubelet")),
     ("fuzz", || x("fuzz all 120")),
+    ("soak", || x("soak")),
 ];
 
 pub(crate) fn nightly(names: &[String]) -> Outcome {
@@ -105,17 +106,9 @@ fn certificates() -> Outcome {
         .run()
 }
 
-fn build_release() -> Outcome {
-    Child::cargo("build --release --target-dir target --package metastore").run()
-}
-
 fn cost() -> Outcome {
-    build_release()?;
     cargo_test("--test integration -- --ignored --nocapture process::cost")
-        .variable(
-            "METASTORE_TEST_PROGRAM",
-            at_root("target/release/metastore").display().to_string(),
-        )
+        .variable("METASTORE_TEST_PROGRAM", build_release()?)
         .run()
 }
 

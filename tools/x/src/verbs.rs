@@ -19,6 +19,12 @@ pub(crate) fn cargo_test(more: &str) -> Child {
     Child::cargo(TEST).arguments(&words(more))
 }
 
+/// Returns the path of the server.
+pub(crate) fn build_release() -> Result<String, Failure> {
+    Child::cargo("build --release --target-dir target --package metastore").run()?;
+    Ok(at_root("target/release/metastore").display().to_string())
+}
+
 pub(crate) fn test(arguments: &[String]) -> Outcome {
     cargo_test("--no-fail-fast").arguments(arguments).run()
 }

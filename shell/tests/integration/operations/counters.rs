@@ -159,6 +159,12 @@ async fn snapshots_and_failures_of_peers_are_counted_and_logged_by_name() {
     is_positive(behind, "etcd_network_snapshot_receive_success etcd_network_snapshot_receive_total_duration_seconds_sum").await;
 
     leader.signal(libc::SIGSTOP);
+    // On a busy machine, the other threads go on until the main thread has had its turn to take the signal.
+    eventually("the leader has stopped", async || {
+        let stat = std::fs::read_to_string(format!("/proc/{}/stat", leader.pid())).unwrap();
+        stat.contains(") T ").then_some(()).ok_or(stat)
+    })
+    .await;
     let reader = JsonClient::new(&behind.client_url());
     tokio::join!(reader.ok("Range", key("k")), async {
         tokio::time::sleep(Duration::from_secs(1)).await;

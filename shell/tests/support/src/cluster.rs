@@ -84,8 +84,7 @@ impl Cluster {
     pub async fn move_leader(&self, from: usize, to: usize) {
         let header = status(&self.members[to]).await.expect("a status").header;
         let target_id = header.expect("a header").member_id;
-        let leader = Connection::open(self.members[from].client_address()).await;
-        let mut maintenance = leader.expect("the leader is there").maintenance;
+        let mut maintenance = self.members[from].connect().await.maintenance;
         let moved = maintenance
             .move_leader(MoveLeaderRequest { target_id })
             .await;
@@ -125,14 +124,14 @@ impl Cluster {
 
 /// The status of a member.
 pub async fn status(member: &ServerProcess) -> Result<StatusResponse, String> {
-    let mut connection = Connection::open(member.client_address()).await?;
+    let mut connection = Connection::open_endpoint(member.endpoint()).await?;
     let status = connection.maintenance.status(StatusRequest {}).await;
     status.map(tonic::Response::into_inner).map_err(status_text)
 }
 
 /// Puts a key through one member.
 pub async fn put(member: &ServerProcess, key: &str, value: &str) -> Result<(), String> {
-    let mut connection = Connection::open(member.client_address()).await?;
+    let mut connection = Connection::open_endpoint(member.endpoint()).await?;
     let put = PutRequest {
         key: key.into(),
         value: value.into(),
@@ -152,7 +151,7 @@ pub async fn get(
     key: &str,
     serializable: bool,
 ) -> Result<Option<String>, String> {
-    let mut connection = Connection::open(member.client_address()).await?;
+    let mut connection = Connection::open_endpoint(member.endpoint()).await?;
     let range = RangeRequest {
         key: key.into(),
         serializable,

@@ -43,8 +43,17 @@ impl Connection {
     ///
     /// The address and the reason, if it cannot connect.
     pub async fn open_at(url: &str) -> Result<Self, String> {
-        let channel = Endpoint::from_shared(url.to_owned())
-            .expect("a URL")
+        Self::open_endpoint(Endpoint::from_shared(url.to_owned()).expect("a URL")).await
+    }
+
+    /// Connects to an endpoint, which may have TLS.
+    ///
+    /// # Errors
+    ///
+    /// The address and the reason, if it cannot connect.
+    pub async fn open_endpoint(endpoint: Endpoint) -> Result<Self, String> {
+        let url = endpoint.uri().clone();
+        let channel = endpoint
             .connect_timeout(CALL_LIMIT)
             .timeout(CALL_LIMIT)
             .tcp_nodelay(true)

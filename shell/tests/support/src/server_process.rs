@@ -14,6 +14,7 @@ use std::{
 pub use metastore_launcher::spawn;
 use metastore_launcher::{Member, Process, check_health, log_tail};
 use tempfile::TempDir;
+use tonic::transport::{ClientTlsConfig, Endpoint};
 
 use crate::connection::Connection;
 
@@ -30,6 +31,7 @@ pub struct ServerProcess {
     /// Limit of its memory, in bytes.
     memory_max: Option<u64>,
     variables: Vec<(&'static str, &'static str)>,
+    client_tls: Option<ClientTlsConfig>,
     starts: u32,
     process: Option<Process>,
 }
@@ -58,6 +60,7 @@ impl ServerProcess {
             open_files_max: None,
             memory_max: None,
             variables: Vec::new(),
+            client_tls: None,
             starts: 0,
             process: None,
         };
@@ -69,6 +72,11 @@ impl ServerProcess {
     pub fn use_tls(&mut self, flags: &[String]) {
         self.member.scheme = "https";
         self.member.flags.extend_from_slice(flags);
+    }
+
+    /// Gives [`Self::endpoint`] this TLS configuration.
+    pub fn set_client_tls(&mut self, config: ClientTlsConfig) {
+        self.client_tls = Some(config);
     }
 
     /// Sets its `--name`.
@@ -297,8 +305,17 @@ impl ServerProcess {
 
     /// Connects a client. The server must be ready.
     pub async fn connect(&self) -> Connection {
-        let opened = Connection::open(self.client_address()).await;
+        let opened = Connection::open_endpoint(self.endpoint()).await;
         opened.expect("a ready server")
+    }
+
+    /// Where and how its clients connect.
+    pub fn endpoint(&self) -> Endpoint {
+        let endpoint = Endpoint::from_shared(self.client_url()).expect("a URL");
+        match self.client_tls.clone() {
+            Some(config) => endpoint.tls_config(config).expect("valid certificates"),
+            None => endpoint,
+        }
     }
 
     /// The address that it serves clients on.

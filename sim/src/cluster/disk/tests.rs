@@ -8,7 +8,7 @@ use std::time::Duration;
 use metastore_core::raft::layout;
 use metastore_core::raft::types::Vote;
 use metastore_core::storage::wal::Record;
-use metastore_disk::data_dir::{DataDir, MemberIdentity};
+use metastore_disk::data_dir::{DataDir, DataDirError, MemberIdentity};
 use metastore_disk::files::{Files, write_atomically};
 
 use super::page_cache::PageCache;
@@ -19,6 +19,10 @@ use crate::runner::rng::Rng;
 
 fn disk(seed: u64) -> Disk {
     Disk::new(1, 1024, Rng::new(seed, "disk"))
+}
+
+fn open<F: Files>(files: &Arc<F>) -> Result<DataDir<F>, DataDirError> {
+    DataDir::open_in(Arc::clone(files), Path::new(DATA_DIR))
 }
 
 /// Starts a process. Returns the term of the last vote.
@@ -216,7 +220,6 @@ fn no_crashes_during_the_first_start_leave_a_directory_that_is_refused() {
             .create_dir(Path::new(DATA_DIR))
             .expect("a folder");
         disk.files.with_cache(PageCache::write_back);
-        let open = |files: &Arc<_>| DataDir::open_in(Arc::clone(files), Path::new(DATA_DIR));
         for _ in 0..2 {
             disk.files.interrupt(|| open(&disk.files).is_ok());
         }
@@ -234,7 +237,6 @@ fn no_crashes_during_the_move_into_the_folder_member_lose_the_identity() {
     let identity = MemberIdentity::new(1, 2, "m2".into());
     for seed in 0..5_000 {
         let mut disk = disk(seed);
-        let open = |files: &Arc<_>| DataDir::open_in(Arc::clone(files), Path::new(DATA_DIR));
         let claimed = open(&disk.files).and_then(|mut it| it.claim(identity.clone()));
         claimed.expect("nothing fails");
         for _ in 0..3 {
@@ -247,5 +249,46 @@ fn no_crashes_during_the_move_into_the_folder_member_lose_the_identity() {
         disk.lose_power();
         let data = open(&disk.files).unwrap_or_else(|it| panic!("seed {seed}: {it}"));
         assert_eq!(data.identity(), Some(&identity), "seed {seed}");
+    }
+}
+
+#[test]
+fn no_crashes_after_a_wipe_bring_the_former_identity_back_or_lose_the_next() {
+    let [former, next] = [2, 3].map(|it| MemberIdentity::new(1, it, "m2".into()));
+    let (root, whole) = (Path::new(DATA_DIR), disk(0));
+    open(&whole.files)
+        .and_then(|mut it| it.claim(former))
+        .expect("nothing fails");
+    for seed in 0..3_000 {
+        let mut disk = disk(seed);
+        disk.files.create_dir(root).expect("a folder");
+        for path in ["identity", "version"].map(|it| root.join(it)) {
+            let text = whole.contents(whole.files.open(&path, false).expect("a file"));
+            write_atomically(&*disk.files, &path, &text).expect("written");
+        }
+        disk.files.with_cache(PageCache::write_back);
+        let claim = || open(&disk.files).and_then(|mut it| it.claim(next.clone()));
+        let (_, done, all) = disk.files.interrupt(|| claim().expect("nothing fails"));
+        disk.lose_power();
+        let found = open(&disk.files).expect("it opens").identity().cloned();
+        assert!(found.map_or(done < all, |it| it == next), "seed {seed}");
+    }
+}
+
+#[test]
+fn a_yield_or_a_joining_id_that_was_forgotten_does_not_come_back() {
+    for seed in 0..100 {
+        let (mut disk, yielded) = (disk(seed), Path::new(DATA_DIR).join("yielded"));
+        let mut data = open(&disk.files).expect("it opens");
+        data.claim(MemberIdentity::new(1, 2, "m2".into()))
+            .expect("nothing fails");
+        let id = data.joining_id("m2").expect("an id");
+        data.forget_joining_id().expect("nothing fails");
+        disk.lose_power();
+        assert_ne!(data.joining_id("m2").expect("an id"), id, "seed {seed}");
+        write_atomically(&*disk.files, &yielded, b"").expect("written");
+        data.forget_yielded().expect("nothing fails");
+        disk.lose_power();
+        assert!(disk.files.metadata(&yielded).is_err(), "seed {seed}");
     }
 }

@@ -1,0 +1,96 @@
+//! A member on the file system of `tools/faults/powerfs`.
+
+use std::time::{Duration, Instant};
+use std::{fs, thread};
+
+use metastore_test_support::connection::{Connection, single_threaded_runtime};
+use metastore_test_support::line_process::LineProcess;
+use metastore_test_support::server_process::{ServerProcess, copy_directory};
+use tempfile::TempDir;
+
+/// The data directory. The member has to create its parent too.
+pub(crate) const DATA: &str = "lib/data";
+
+/// A member and its disk, which are dropped in this order.
+pub(crate) struct Machine {
+    pub(crate) server: ServerProcess,
+    pub(crate) disk: LineProcess,
+    mount: TempDir,
+}
+
+impl Machine {
+    pub(crate) fn new(seed: u64) -> Self {
+        let mount = TempDir::new().unwrap();
+        let mut disk =
+            LineProcess::start("powerfs", |it| it.arg(mount.path()).arg(seed.to_string()));
+        disk.ask("sync");
+        let server = ServerProcess::metastore(&[]);
+        let mut machine = Self {
+            server,
+            disk,
+            mount,
+        };
+        machine.set_flags(&[]);
+        machine
+    }
+
+    pub(crate) fn set_flags(&mut self, more: &[&str]) {
+        let usual = [
+            &format!("--data-dir={}", self.path(DATA)),
+            "--snapshot-count=100",
+            "--snapshot-catchup-entries=20",
+            "--value-memory-bytes=1000000",
+            "--heartbeat-interval=20",
+            "--election-timeout=200",
+        ];
+        self.server.set_extra_flags(&[&usual, more].concat());
+    }
+
+    /// A path on its disk.
+    pub(crate) fn path(&self, name: &str) -> String {
+        format!("{}/{name}", self.mount.path().display())
+    }
+
+    /// Durably copies the data directory of a stopped server to its own, and returns that.
+    pub(crate) fn copy_data(&mut self, from: &ServerProcess) -> String {
+        let data = self.path(DATA);
+        fs::create_dir_all(&data).unwrap();
+        copy_directory(&from.data_dir(), data.as_ref());
+        self.disk.ask("sync");
+        data
+    }
+
+    pub(crate) fn call<T>(&self, test: impl AsyncFnOnce(&mut Connection) -> T) -> T {
+        single_threaded_runtime().block_on(async { test(&mut self.server.connect().await).await })
+    }
+
+    /// Returns whether the member serves. Otherwise it has exited.
+    pub(crate) fn try_start(&mut self) -> bool {
+        let began = Instant::now();
+        self.server.spawn();
+        while self.server.reap().is_none() {
+            if self
+                .server
+                .stderr()
+                .contains("ready to serve client requests")
+            {
+                return true;
+            }
+            assert!(began.elapsed().as_secs() < 60, "the start hangs");
+            thread::sleep(Duration::from_millis(5));
+        }
+        false
+    }
+
+    pub(crate) fn fail_after(&mut self, steps: u64) {
+        self.disk.ask(&format!("fail-after {steps}"));
+    }
+
+    /// Returns the step at which the power has failed, or "idle".
+    pub(crate) fn lose_power(&mut self) -> String {
+        if self.server.is_started() {
+            self.server.kill();
+        }
+        self.disk.ask("cycle")
+    }
+}

@@ -1,0 +1,209 @@
+//! Power losses during a conversion, a restore, a replacement, backups and a first start.
+
+use std::process::Command;
+use std::time::Duration;
+use std::{fs, thread};
+
+use metastore_proto::etcdserverpb::RangeRequest;
+use metastore_proto::mvccpb::KeyValue;
+use metastore_test_support::cluster::put;
+use metastore_test_support::connection::{Connection, single_threaded_runtime};
+use metastore_test_support::etcd_programs::etcdctl;
+use metastore_test_support::eventually::eventually;
+use metastore_test_support::server_process::{ServerProcess, program_under_test, run_to_exit};
+
+use crate::machine::{DATA, Machine};
+use crate::{load, losses, random};
+
+async fn all_keys(connection: &mut Connection) -> Vec<KeyValue> {
+    let all = RangeRequest {
+        key: vec![0],
+        range_end: vec![0],
+        ..RangeRequest::default()
+    };
+    connection.kv.range(all).await.unwrap().into_inner().kvs
+}
+
+/// Returns a running etcd and its keys.
+fn filled_etcd() -> (ServerProcess, Vec<KeyValue>) {
+    let mut etcd = ServerProcess::of(&etcdctl().with_file_name("etcd"), &[]);
+    etcd.start();
+    let keys = single_threaded_runtime().block_on(async {
+        let mut connection = etcd.connect().await;
+        for key in 1..100 {
+            connection
+                .kv
+                .put(load::put(vec![key], vec![key; usize::from(key) * 20]))
+                .await
+                .unwrap();
+        }
+        all_keys(&mut connection).await
+    });
+    (etcd, keys)
+}
+
+/// Runs `metastore snapshot`, and returns its output or its error.
+fn snapshot(arguments: &[&str]) -> Result<String, String> {
+    let output = run_to_exit(
+        Command::new(program_under_test())
+            .arg("snapshot")
+            .args(arguments),
+    );
+    output
+        .status
+        .success()
+        .then_some(output.stdout)
+        .ok_or(output.stderr)
+}
+
+/// Lets the power fail at each step in turn, until `attempt` returns that it was idle by then.
+fn at_every_step(what: &str, steps_min: u64, mut attempt: impl FnMut(&mut Machine, u64) -> String) {
+    let mut random = random();
+    let steps = (1..).find(|step| attempt(&mut Machine::new(random.next_u64()), *step) == "idle");
+    assert!(steps > Some(steps_min), "{steps:?}");
+    println!("{} power losses during {what}", steps.unwrap());
+}
+
+#[test]
+fn a_conversion_goes_on_after_a_power_loss_at_any_step() {
+    let (mut etcd, keys) = filled_etcd();
+    etcd.kill();
+    let database = fs::read(etcd.data_dir().join("member/snap/db")).unwrap();
+    at_every_step("a conversion", 20, |machine, step| {
+        let data = machine.copy_data(&etcd);
+        // Without hard links, the member has to copy etcd's database.
+        machine.disk.ask("refuse-links");
+        machine.fail_after(step);
+        machine.try_start();
+        let failed = machine.lose_power();
+        assert!(machine.try_start(), "step {step}, {failed}");
+        assert!(machine.call(all_keys) == keys, "step {step}, {failed}");
+        let is_kept = |number| {
+            fs::read(format!("{data}/etcd-{number}/member/snap/db")).is_ok_and(|it| it == database)
+        };
+        assert!(is_kept(1) || is_kept(2), "step {step}, {failed}");
+        failed
+    });
+}
+
+#[test]
+fn a_restore_is_durable_once_it_succeeds_and_never_partial() {
+    let (etcd, keys) = filled_etcd();
+    let file = format!("{}.db", etcd.data_dir().display());
+    snapshot(&["save", &file, "--endpoints", &etcd.client_url()]).unwrap();
+    at_every_step("a restore and the first start", 20, |machine, step| {
+        machine.fail_after(step);
+        let is_restored = snapshot(&["restore", &file, "--data-dir", &machine.path(DATA)]).is_ok();
+        if is_restored {
+            machine.try_start();
+        }
+        let failed = machine.lose_power();
+        let has_identity = fs::exists(machine.path(DATA) + "/member/identity").unwrap();
+        let found = machine
+            .try_start()
+            .then(|| machine.call(all_keys))
+            .unwrap_or_default();
+        assert!(
+            found == keys || !is_restored && !has_identity && found.is_empty(),
+            "step {step}, {failed}"
+        );
+        failed
+    });
+}
+
+#[test]
+fn a_replaced_member_keeps_all_its_files_together() {
+    let mut former = ServerProcess::metastore(&[]);
+    former.start();
+    single_threaded_runtime()
+        .block_on(put(&former, "key", "value"))
+        .unwrap();
+    former.stop();
+    at_every_step("a replacement", 20, |machine, step| {
+        let data = machine.copy_data(&former);
+        // A member begins like this once its removal has committed.
+        let identity = format!("{data}/member/identity");
+        fs::rename(&identity, format!("{identity}.replaced")).unwrap();
+        machine.fail_after(step);
+        machine.try_start();
+        let failed = machine.lose_power();
+        assert!(machine.try_start(), "step {step}, {failed}");
+        if machine.call(all_keys).is_empty() {
+            machine.server.kill();
+            machine.set_flags(&[&format!("--data-dir={data}/replaced-1")]);
+            assert!(machine.try_start(), "step {step}, {failed}");
+            assert_eq!(machine.call(all_keys).len(), 1, "step {step}, {failed}");
+        }
+        failed
+    });
+}
+
+#[test]
+fn a_saved_snapshot_is_durable_and_never_partial() {
+    let (etcd, _) = filled_etcd();
+    at_every_step("a save", 2, |machine, step| {
+        let file = machine.path("now.db");
+        machine.fail_after(step);
+        let saved = snapshot(&["save", &file, "--endpoints", &etcd.client_url()]);
+        let failed = machine.lose_power();
+        if saved.is_ok() || fs::exists(&file).unwrap() {
+            snapshot(&["status", &file]).unwrap();
+        }
+        failed
+    });
+}
+
+#[test]
+fn a_first_start_with_generated_certificates_can_be_repeated() {
+    at_every_step("a first start", 20, |machine, step| {
+        machine
+            .server
+            .use_tls(&["--auto-tls", "--peer-auto-tls"].map(String::from));
+        machine.fail_after(step);
+        machine.try_start();
+        let failed = machine.lose_power();
+        assert!(machine.try_start(), "step {step}, {failed}");
+        failed
+    });
+}
+
+/// With a retention of one, the member deletes its only other snapshot each time.
+#[test]
+fn a_scheduled_backup_can_be_restored_after_a_power_loss() {
+    let (mut random, rounds) = (random(), losses().div_ceil(10));
+    for _ in 0..rounds {
+        let mut machine = Machine::new(random.next_u64());
+        let url = machine.path("backups/store");
+        machine.set_flags(&[
+            &format!("--backup-url={url}"),
+            "--backup-interval=1s",
+            "--backup-changes-interval=100ms",
+            "--backup-retention=1",
+        ]);
+        machine.server.start();
+        // A file is listed before its name is durable, so only the first write is certain to be safe.
+        for revision in 2..4 {
+            machine.call(async |it| {
+                it.kv
+                    .put(load::put(vec![revision], vec![1; 9000]))
+                    .await
+                    .unwrap();
+                eventually("the write is in a backup", async || {
+                    let list = snapshot(&["list", &url])?;
+                    list.contains(&format!("to {revision} "))
+                        .then_some(())
+                        .ok_or(list)
+                })
+                .await;
+            });
+        }
+        machine.fail_after(1 + random.below(24));
+        thread::sleep(Duration::from_millis(1200));
+        let failed = machine.lose_power();
+        fs::remove_dir_all(machine.path(DATA)).unwrap();
+        snapshot(&["restore", &url, "--data-dir", &machine.path(DATA)]).expect(&failed);
+        machine.server.start();
+        assert_eq!(machine.call(all_keys)[0].key, [2], "{failed}");
+    }
+    println!("{rounds} power losses during backups");
+}
