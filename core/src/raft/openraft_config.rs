@@ -40,8 +40,7 @@ pub(crate) fn openraft_config(member: &MemberConfig) -> Config {
         // A follower may restart without entries that it had, because its disk lied or was told not to sync. It gets
         // them again. Without this setting the leader would send the same entries forever, without a pause.
         allow_log_reversion: Some(true),
-        // A leader may lose its unsynced entries in a crash. If it led the same term again, it would write other
-        // entries at indexes that its followers already have.
+        // With this setting, a leader that restarts would campaign at once, although it may have a successor.
         enable_leader_restore: Some(false),
         ..Config::default()
     };
