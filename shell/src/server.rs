@@ -60,7 +60,7 @@ use metastore_core::state::checkpoint::BadMetadata;
 pub use metastore_core::survey::joiner::Owner;
 use metastore_disk::data_dir::MemberIdentity;
 use metastore_disk::data_dir::{DataDir, DataDirError};
-use metastore_disk::files::RealFiles;
+use metastore_disk::files::{PinnedDir, RealFiles};
 use metastore_disk::recovery::{OpenedData, RecoveryError};
 use metastore_disk::store::StoreFiles;
 use metastore_disk::wal_reader::WalReader;
@@ -365,6 +365,7 @@ impl Server {
 
 /// The parts of the context that are there before the member runs.
 struct Shared {
+    pins: [Arc<PinnedDir>; 2],
     memory: MemoryBudget,
     client_tls: Option<Tls>,
     membership_log: MembershipLog,
@@ -415,6 +416,7 @@ fn prepare(
         has_obsolete_files: watch::Sender::default(),
         compacted_views: config.pages.retention.map(CompactedViews::new),
         access_log,
+        pins: dir.pin()?,
     };
     Ok((shared, bootstrap, opened))
 }
@@ -442,7 +444,8 @@ impl Shared {
     ) -> io::Result<[std::sync::mpsc::Sender<()>; 2]> {
         let limit = disk_monitor::MemoryLimit::new(config, self.memory, self.budgets.clone());
         let segments = (wal_reader, self.memory.log_bytes);
-        let probe = disk_check::Probe::new(config, data, segments, self.troubles.clone())?;
+        let probe =
+            disk_check::Probe::new(config, self.pins.clone(), segments, self.troubles.clone());
         Ok([
             disk_monitor::spawn(member.clone(), data.snap_dir(), limit)?,
             disk_check::spawn(member.clone(), probe)?,

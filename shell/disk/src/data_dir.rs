@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use self::layout::{IDENTITY, VERSION, check_owner, sync_dir};
 use crate::directories;
-use crate::files::{Files, Lock, RealFiles, read_whole, write_atomically};
+use crate::files::{Files, Lock, PinnedDir, RealFiles, read_whole, write_atomically};
 
 pub mod etcd;
 pub mod layout;
@@ -47,6 +47,7 @@ pub struct DataDir<F = RealFiles> {
     identity: Option<MemberIdentity>,
     /// The directory of the WAL, if it is a separate one.
     wal: Option<WalDir>,
+    pins: Option<[Arc<PinnedDir>; 2]>,
     _lock: Lock,
 }
 
@@ -244,6 +245,14 @@ impl DataDir {
         Self::open_in(Arc::new(RealFiles), root)
     }
 
+    /// Pins the directories of the checkpoints and of the WAL for as long as this is open, and returns them in that order.
+    pub fn pin(&mut self) -> io::Result<[Arc<PinnedDir>; 2]> {
+        let parents = vec![self.root.clone(), self.root.join(MEMBER_DIR)];
+        let snap = PinnedDir::new(self.snap_dir(), parents)?;
+        let wal = PinnedDir::new(self.wal_dir(), Vec::new())?;
+        Ok(self.pins.insert([snap, wal]).clone())
+    }
+
     /// Returns the owner of a directory and whether a process is using it, without changing anything. `path` may also be
     /// the folder `member`, or a copy of it.
     pub fn inspect(path: &Path) -> Result<(Option<MemberIdentity>, bool), DataDirError> {
@@ -308,6 +317,7 @@ impl<F: Files> DataDir<F> {
             home,
             identity,
             wal: None,
+            pins: None,
             _lock: lock,
         })
     }

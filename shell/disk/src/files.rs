@@ -8,9 +8,12 @@ use std::path::{Path, PathBuf};
 
 use metastore_core::mvcc::Wait;
 
+pub use self::pinned_dir::PinnedDir;
+use self::pinned_dir::{own_dir, own_file};
 use crate::directories;
 
 pub mod faulty;
+mod pinned_dir;
 
 /// A file system. The provided methods call the operating system, because tests replace only the writes. The simulator
 /// replaces every method.
@@ -44,12 +47,14 @@ pub trait Files: Send + Sync + 'static {
 
     /// The paths in a directory, in any order.
     fn list(&self, dir: &Path) -> io::Result<Vec<PathBuf>> {
-        fs::read_dir(dir)?.map(|it| Ok(it?.path())).collect()
+        fs::read_dir(own_dir(dir)?)?
+            .map(|it| Ok(it?.path()))
+            .collect()
     }
 
     /// What a path names. It follows links.
     fn metadata(&self, path: &Path) -> io::Result<Metadata> {
-        fs::metadata(path).map(|it| Metadata {
+        fs::metadata(own_file(path)?).map(|it| Metadata {
             is_dir: it.is_dir(),
             bytes: it.len(),
             device: it.dev(),
@@ -58,12 +63,12 @@ pub trait Files: Send + Sync + 'static {
 
     /// Opens a file for reading from its beginning.
     fn read(&self, path: &Path) -> io::Result<Box<dyn Read>> {
-        Ok(Box::new(File::open(path)?))
+        Ok(Box::new(File::open(own_file(path)?)?))
     }
 
     /// Opens a file for reading at any offset, from any thread.
     fn open_reader(&self, path: &Path) -> io::Result<Box<dyn ReadAt>> {
-        Ok(Box::new(File::open(path)?))
+        Ok(Box::new(File::open(own_file(path)?)?))
     }
 
     /// A random number, which tells a file from earlier ones of its name.
@@ -113,7 +118,7 @@ pub struct Metadata {
     pub device: u64,
 }
 
-/// The real file system.
+/// The real file system, apart from what has replaced a [`PinnedDir`].
 #[derive(Debug, Clone, Copy, Default)]
 pub struct RealFiles;
 
@@ -126,7 +131,7 @@ impl Files for RealFiles {
             .create(create)
             .truncate(create)
             .mode(FILE_MODE)
-            .open(path)
+            .open(own_file(path)?)
     }
 
     fn write_at(&self, file: &File, bytes: &[u8], offset: u64) -> io::Result<()> {
@@ -138,15 +143,15 @@ impl Files for RealFiles {
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        fs::rename(from, to)
+        fs::rename(own_file(from)?, own_file(to)?)
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
-        fs::remove_file(path)
+        fs::remove_file(own_file(path)?)
     }
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
-        File::open(dir)?.sync_all()
+        File::open(own_dir(dir)?)?.sync_all()
     }
 }
 

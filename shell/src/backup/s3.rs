@@ -6,7 +6,7 @@ use std::time::Duration;
 use std::{fs, io};
 
 use anyhow::{Context, Result, anyhow, ensure};
-use metastore_disk::files::{RealFiles, write_atomically};
+use metastore_disk::files::{Files, RealFiles, write_atomically};
 use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey};
 use object_store::client::{HttpClient, HttpConnector};
 use object_store::multipart::MultipartStore;
@@ -160,7 +160,9 @@ impl Uploader<'_> {
             .complete_multipart(path, &id, parts)
             .await
             .map_err(flatten)?;
-        fs::remove_file(self.record).with_context(|| self.cannot("remove"))
+        RealFiles
+            .remove(self.record)
+            .with_context(|| self.cannot("remove"))
     }
 
     async fn abort_unfinished(&self) -> Result<()> {
@@ -188,7 +190,9 @@ impl Uploader<'_> {
                 "cannot abort an unfinished upload; allow s3:AbortMultipartUpload, or add a lifecycle rule"
             );
         }
-        fs::remove_file(self.record).with_context(|| self.cannot("remove"))
+        RealFiles
+            .remove(self.record)
+            .with_context(|| self.cannot("remove"))
     }
 
     fn cannot(&self, verb: &str) -> String {

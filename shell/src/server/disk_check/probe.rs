@@ -12,9 +12,9 @@ use std::time::{Duration, Instant};
 use metastore_core::api::trouble::{Disk, Trouble};
 use metastore_core::member::Input;
 use metastore_core::storage::checkpoint::manifest::Manifest;
+use metastore_disk::data_dir::MEMBER_DIR;
 use metastore_disk::data_dir::layout::{IDENTITY, VERSION};
-use metastore_disk::data_dir::{DataDir, MEMBER_DIR};
-use metastore_disk::files::RealFiles;
+use metastore_disk::files::{PinnedDir, RealFiles};
 use metastore_disk::wal_reader::WalReader;
 use rustix::io::Errno;
 
@@ -53,33 +53,28 @@ pub(in crate::server) struct Probe {
 }
 
 struct Directory {
-    path: PathBuf,
-    /// It stays open, so that no other directory can get its inode.
-    file: File,
+    pin: Arc<PinnedDir>,
     syncs: bool,
     /// When it last took a write.
     written_at: Option<Instant>,
 }
 
 impl Probe {
-    /// `segment_bytes` is the size of a WAL segment.
+    /// `pins` are the directories of the checkpoints and of the WAL. `segment_bytes` is the size of a WAL segment.
     pub(in crate::server) fn new(
         config: &Config,
-        data: &DataDir,
+        pins: [Arc<PinnedDir>; 2],
         (segments, segment_bytes): (WalReader<RealFiles>, u64),
         troubles: Troubles,
-    ) -> io::Result<Self> {
-        let open = |path: PathBuf| {
-            io::Result::Ok(Directory {
-                file: File::open(&path)?,
-                path,
-                syncs: !config.unsafe_no_fsync,
-                written_at: None,
-            })
-        };
-        Ok(Self {
-            data: open(data.snap_dir())?,
-            wal: open(data.wal_dir())?,
+    ) -> Self {
+        let [data, wal] = pins.map(|pin| Directory {
+            pin,
+            syncs: !config.unsafe_no_fsync,
+            written_at: None,
+        });
+        Self {
+            data,
+            wal,
             home: config.data_dir.clone(),
             member: config.data_dir.join(MEMBER_DIR),
             segments,
@@ -89,7 +84,7 @@ impl Probe {
             had_checkpoint: false,
             intact_manifest: None,
             progress: None,
-        })
+        }
     }
 
     /// Returns the fault of a disk.
@@ -142,7 +137,7 @@ impl Probe {
         drop(files);
         if is_lost {
             member.report(Input::BrokenFile);
-            return Err(at(&self.data.path)(gone(
+            return Err(at(&self.data.pin.path)(gone(
                 "its checkpoint is gone or damaged",
             )));
         }
@@ -194,10 +189,12 @@ impl Probe {
     }
 
     fn check_wal(&mut self) -> io::Result<Option<Trouble>> {
-        let device = self.wal.check_same()?;
-        self.segments.check_segments().map_err(at(&self.wal.path))?;
+        self.wal.check_same()?;
+        self.segments
+            .check_segments()
+            .map_err(at(&self.wal.pin.path))?;
         // The quota of the data disk covers a WAL that is on it.
-        if device == self.data.file.metadata()?.dev() {
+        if self.wal.pin.device == self.data.pin.device {
             return Ok(None);
         }
         self.wal.write_if_due()?;
@@ -209,25 +206,21 @@ impl Probe {
             0
         };
         let needed = 2 * self.segment_bytes + margin;
-        Ok(full.filter(|_| space(&self.wal.path).is_some_and(|it| it.free_bytes < needed)))
+        Ok(full.filter(|_| space(&self.wal.pin.path).is_some_and(|it| it.free_bytes < needed)))
     }
 }
 
 impl Directory {
-    /// Fails if the path now leads to another directory, or to none. Returns its device.
-    fn check_same(&self) -> io::Result<u64> {
-        let found = fs::metadata(&self.path).map_err(at(&self.path))?;
-        let own = self.file.metadata().map_err(at(&self.path))?;
-        match (found.dev(), found.ino()) == (own.dev(), own.ino()) {
-            true => Ok(own.dev()),
-            false => Err(at(&self.path)(gone("another directory has its place"))),
-        }
+    fn check_same(&self) -> io::Result<()> {
+        self.pin.check_same().map_err(at(&self.pin.path))
     }
 
     fn list(&self) -> io::Result<Listing> {
-        let files = fs::read_dir(&self.path).map_err(at(&self.path))?;
+        let files = fs::read_dir(&self.pin.path).map_err(at(&self.pin.path))?;
         let listing = files.map(|file| file.map(|it| (it.file_name(), it)));
-        listing.collect::<io::Result<_>>().map_err(at(&self.path))
+        listing
+            .collect::<io::Result<_>>()
+            .map_err(at(&self.pin.path))
     }
 
     /// Writes a file without a name. After a failure, the next check tries again.
@@ -236,11 +229,11 @@ impl Directory {
             .written_at
             .is_none_or(|it| it.elapsed() >= WRITE_INTERVAL)
         {
-            let written = tempfile::tempfile_in(&self.path).and_then(|mut file| {
+            let written = tempfile::tempfile_in(&self.pin.path).and_then(|mut file| {
                 file.write_all(b"probe")?;
                 if self.syncs { file.sync_data() } else { Ok(()) }
             });
-            written.map_err(at(&self.path))?;
+            written.map_err(at(&self.pin.path))?;
             self.written_at = Some(Instant::now());
         }
         Ok(())

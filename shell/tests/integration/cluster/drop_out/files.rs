@@ -1,9 +1,11 @@
 //! Files that are deleted, moved or emptied under a running member.
 
+use std::collections::BTreeMap;
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use metastore_test_support::json_client::bytes;
+use metastore_test_support::server_process::copy_directory;
 
 use super::*;
 use crate::cluster::managed::{has_voters, managed};
@@ -73,6 +75,47 @@ async fn a_member_notices_each_file_that_is_moved_and_goes_on_when_it_is_back() 
         assert_eq!(put(&server, "k", "v").await, Err(NO_LEADER.into()));
         fs::rename(&moved, &path).unwrap();
         recovers(&server).await;
+    }
+}
+
+/// Every file below `dir`, with its contents.
+fn tree(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+    let paths = fs::read_dir(dir).unwrap().map(|it| it.unwrap().path());
+    let files = paths.flat_map(|path| match path.is_dir() {
+        true => tree(&path),
+        false => BTreeMap::from([(path.clone(), fs::read(path).unwrap())]),
+    });
+    files.collect()
+}
+
+#[tokio::test]
+async fn a_copy_in_the_place_of_a_directory_is_left_alone_and_the_original_stays_whole() {
+    for name in ["", "member", "member/snap", "member/wal"] {
+        let (mut server, _) = start(1).await;
+        let place = server.data_dir().join(name);
+        let [copy, original] = ["copy", "original"].map(|it| server.data_dir().with_file_name(it));
+        server.kill();
+        copy_directory(&place, &copy);
+        server.start();
+        let before = tree(&copy);
+        fs::rename(&place, &original).unwrap();
+        fs::rename(&copy, &place).unwrap();
+        // Until the member notices, these need new segments. The defragmentation needs a checkpoint.
+        let mut written = 0;
+        while written < 5 && put_large(&server, written + 1..written + 2).await.is_ok() {
+            written += 1;
+        }
+        let client = JsonClient::new(&server.client_url());
+        let _ = client.call("Defragment", json!({})).await;
+        reports(&server, "another directory has its place").await;
+        fs::rename(&place, &copy).unwrap();
+        assert!(tree(&copy) == before, "the copy of {name:?} has changed");
+        fs::rename(&original, &place).unwrap();
+        recovers(&server).await;
+        server.kill();
+        server.start();
+        let last = get(&server, &format!("k{written}"), false).await;
+        assert!(last.unwrap().is_some(), "{name:?}");
     }
 }
 

@@ -1,0 +1,80 @@
+//! Keeps a running member out of a directory that has taken the place of its own.
+//!
+//! An operator may put a restore or a backup there before stopping the member. The member names its files by their paths,
+//! so it would overwrite them. The pins apply to the whole process, so that no user of [`Files`](super::Files) can forget
+//! them. The check comes just before each operation, and is not atomic with it.
+
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Weak};
+
+use parking_lot::Mutex;
+
+static PINS: Mutex<Vec<Weak<PinnedDir>>> = Mutex::new(Vec::new());
+
+/// A directory that a path must keep leading to, until this is dropped.
+#[derive(Debug)]
+pub struct PinnedDir {
+    /// Where it belongs.
+    pub path: PathBuf,
+    /// The id of its file system.
+    pub device: u64,
+    inode: u64,
+    parents: Vec<PathBuf>,
+    /// It stays open, so that no other directory can get its inode.
+    _file: File,
+}
+
+impl PinnedDir {
+    /// While another directory is at `path`, the files directly in it and in `parents` seem to be missing.
+    pub(crate) fn new(path: PathBuf, parents: Vec<PathBuf>) -> io::Result<Arc<Self>> {
+        let file = File::open(&path)?;
+        let found = file.metadata()?;
+        let pin = Arc::new(Self {
+            path,
+            device: found.dev(),
+            inode: found.ino(),
+            parents,
+            _file: file,
+        });
+        let mut pins = PINS.lock();
+        pins.retain(|it| it.strong_count() > 0);
+        pins.push(Arc::downgrade(&pin));
+        Ok(pin)
+    }
+
+    /// Fails with `NotFound` if the path now leads to another directory, or to none.
+    pub fn check_same(&self) -> io::Result<()> {
+        self.compare(&fs::metadata(&self.path)?)
+    }
+
+    fn compare(&self, found: &fs::Metadata) -> io::Result<()> {
+        if (found.dev(), found.ino()) == (self.device, self.inode) {
+            return Ok(());
+        }
+        let reason = "another directory has its place";
+        Err(io::Error::new(io::ErrorKind::NotFound, reason))
+    }
+}
+
+/// Returns `dir`, unless a pin shows that it has been replaced.
+pub(super) fn own_dir(dir: &Path) -> io::Result<&Path> {
+    // The lock is released first, because one of the disks may hang.
+    let pins = Vec::from_iter(PINS.lock().iter().filter_map(Weak::upgrade));
+    for pin in pins {
+        if (pin.path == dir || pin.parents.iter().any(|it| it == dir))
+            && let Ok(found) = fs::metadata(&pin.path)
+        {
+            pin.compare(&found)?;
+        }
+    }
+    Ok(dir)
+}
+
+/// Returns `path`, unless its directory has been replaced.
+pub(super) fn own_file(path: &Path) -> io::Result<&Path> {
+    path.parent().map(own_dir).transpose()?;
+    Ok(path)
+}
