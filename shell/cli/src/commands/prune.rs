@@ -122,6 +122,8 @@ impl Prune {
     }
 
     async fn ask_quorum(&self) -> Result<Pruning> {
+        // The time is read first, so all files of a member that joins after the list are too young.
+        let before_ms = Utc::now().timestamp_millis() - i64::try_from(self.older_than.as_millis())?;
         let client = self.cluster.connect().await?;
         let list = client
             .call(&MemberListRequest { linearizable: true })
@@ -133,7 +135,7 @@ impl Prune {
                 .iter()
                 .map(|it| format!("{:x}", it.id))
                 .collect(),
-            before_ms: Utc::now().timestamp_millis() - i64::try_from(self.older_than.as_millis())?,
+            before_ms,
         })
     }
 }
