@@ -5,6 +5,7 @@ use std::{fs, thread};
 
 use metastore_test_support::connection::{Connection, single_threaded_runtime};
 use metastore_test_support::line_process::LineProcess;
+use metastore_test_support::random::Random;
 use metastore_test_support::server_process::{ServerProcess, copy_directory};
 use tempfile::TempDir;
 
@@ -32,6 +33,22 @@ impl Machine {
         };
         machine.set_flags(&[]);
         machine
+    }
+
+    /// Three healthy members with this `--initial-cluster-state`.
+    pub(crate) fn cluster(random: &mut Random, state: &'static str) -> [Self; 3] {
+        let mut machines = [(); 3].map(|()| Self::new(random.next_u64()));
+        let list = [0, 1, 2].map(|it| format!("m{it}={}", machines[it].server.peer_url()));
+        for (index, machine) in machines.iter_mut().enumerate() {
+            machine.set_flags(&["--heartbeat-interval=100", "--election-timeout=1000"]);
+            machine.server.set_name(&format!("m{index}"));
+            machine.server.set_cluster(&list.join(","), state);
+            machine.server.spawn();
+        }
+        machines
+            .iter_mut()
+            .for_each(|it| it.server.wait_until_healthy());
+        machines
     }
 
     pub(crate) fn set_flags(&mut self, more: &[&str]) {

@@ -103,17 +103,7 @@ fn no_acknowledged_write_is_lost() {
 #[test]
 fn any_quorum_has_every_write_after_the_whole_cluster_loses_power() {
     let (mut random, mut writes) = (random(), AcknowledgedWrites::default());
-    let mut machines = [(); 3].map(|()| Machine::new(random.next_u64()));
-    let list = [0, 1, 2].map(|it| format!("m{it}={}", machines[it].server.peer_url()));
-    for (index, machine) in machines.iter_mut().enumerate() {
-        machine.set_flags(&["--heartbeat-interval=100", "--election-timeout=1000"]);
-        machine.server.set_name(&format!("m{index}"));
-        machine.server.set_cluster(&list.join(","), "new");
-        machine.server.spawn();
-    }
-    machines
-        .iter_mut()
-        .for_each(|it| it.server.wait_until_healthy());
+    let mut machines = Machine::cluster(&mut random, "new");
     machines[0].call(async |it| load::open_accounts(it, &mut writes).await);
     let rounds = losses().div_ceil(5);
     for round in 1..=rounds {

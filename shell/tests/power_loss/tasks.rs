@@ -4,9 +4,9 @@ use std::process::Command;
 use std::time::Duration;
 use std::{fs, thread};
 
-use metastore_proto::etcdserverpb::RangeRequest;
+use metastore_proto::etcdserverpb::{MemberRemoveRequest, RangeRequest};
 use metastore_proto::mvccpb::KeyValue;
-use metastore_test_support::cluster::put;
+use metastore_test_support::cluster::{put, status, status_text};
 use metastore_test_support::connection::{Connection, single_threaded_runtime};
 use metastore_test_support::etcd_programs::etcdctl;
 use metastore_test_support::eventually::eventually;
@@ -66,13 +66,22 @@ fn at_every_step(what: &str, steps_min: u64, mut attempt: impl FnMut(&mut Machin
 
 #[test]
 fn a_conversion_goes_on_after_a_power_loss_at_any_step() {
+    convert(|_| {});
+}
+
+/// The member then has to copy etcd's database.
+#[test]
+fn a_conversion_without_hard_links_goes_on_too() {
+    convert(|machine| drop(machine.disk.ask("refuse-links")));
+}
+
+fn convert(prepare: fn(&mut Machine)) {
     let (mut etcd, keys) = filled_etcd();
     etcd.kill();
     let database = fs::read(etcd.data_dir().join("member/snap/db")).unwrap();
     at_every_step("a conversion", 20, |machine, step| {
         let data = machine.copy_data(&etcd);
-        // Without hard links, the member has to copy etcd's database.
-        machine.disk.ask("refuse-links");
+        prepare(machine);
         machine.fail_after(step);
         machine.try_start();
         let failed = machine.lose_power();
@@ -99,10 +108,10 @@ fn a_restore_is_durable_once_it_succeeds_and_never_partial() {
         }
         let failed = machine.lose_power();
         let has_identity = fs::exists(machine.path(DATA) + "/member/identity").unwrap();
-        let found = machine
-            .try_start()
-            .then(|| machine.call(all_keys))
-            .unwrap_or_default();
+        let found = match machine.try_start() {
+            true => machine.call(all_keys),
+            false => Vec::new(),
+        };
         assert!(
             found == keys || !is_restored && !has_identity && found.is_empty(),
             "step {step}, {failed}"
@@ -136,6 +145,45 @@ fn a_replaced_member_keeps_all_its_files_together() {
         }
         failed
     });
+}
+
+/// The test above resumes a replacement. This one begins it in a running process.
+#[test]
+fn a_removed_member_never_keeps_its_identity_without_its_log() {
+    let mut random = random();
+    let mut machines = Machine::cluster(&mut random, "auto");
+    let [machine, other, _] = &mut machines;
+    let member = machine.path(DATA) + "/member";
+    let identity = || fs::read(format!("{member}/identity")).ok();
+    let log = || fs::read_dir(format!("{member}/wal")).unwrap().flatten();
+    let mut interrupted = 0;
+    // Each round waits until the member is a voter again, so most steps are left out.
+    for step in (1 + random.below(5)..50).step_by(5) {
+        let former = identity().unwrap();
+        let known = single_threaded_runtime().block_on(status(&machine.server));
+        let id = known.unwrap().header.unwrap().member_id;
+        machine.fail_after(step);
+        other.call(async |it| {
+            eventually("the removal", async || {
+                let removed = it.cluster.member_remove(MemberRemoveRequest { id }).await;
+                removed.map_err(status_text)
+            })
+            .await
+        });
+        thread::sleep(Duration::from_secs(3));
+        let failed = machine.lose_power();
+        let has_log = log().any(|it| it.path().extension() == Some("wal".as_ref()));
+        assert!(has_log || identity() != Some(former), "{failed}");
+        interrupted += u32::from(identity().is_none());
+        machine.server.spawn();
+        single_threaded_runtime().block_on(eventually("a new voter", async || {
+            let known = status(&machine.server).await?;
+            let is_new = !known.is_learner && known.header.unwrap().member_id != id;
+            is_new.then_some(()).ok_or_else(|| failed.clone())
+        }));
+        machine.server.wait_until_healthy();
+    }
+    assert!(interrupted > 1, "only {interrupted} moves were interrupted");
 }
 
 #[test]

@@ -11,7 +11,8 @@ const sectorBytes = 512
 
 // disk promises little more than POSIX does. An fsync of a file keeps its bytes and its length, but not its name. An fsync
 // of a directory keeps its entries. Of the rest, any sectors and any changes of names may survive. A rename is atomic, and
-// the changes of one name survive in their order.
+// the changes of one name survive in their order. The exception is a rename whose old directory is synced before its new
+// one: only the removal is durable then, so the file can be lost.
 type disk struct {
 	sync.Mutex
 	root    *node
@@ -80,8 +81,30 @@ func (d *disk) fsync(n *node) bool {
 		return false
 	}
 	n.flush(func() bool { return true })
+	d.splitRenamesFrom(n)
 	d.commit(func(at place) bool { return at.dir == n })
 	return true
+}
+
+// splitRenamesFrom turns each pending rename into another directory into a removal and a creation.
+func (d *disk) splitRenamesFrom(dir *node) {
+	var split []change
+	for _, c := range d.pending {
+		removal, rest := change{}, change{}
+		for at, to := range c {
+			if at.dir != dir {
+				rest[at] = to
+			} else if to == nil {
+				removal[at] = nil
+			}
+		}
+		if len(removal) > 0 && len(rest) > 0 {
+			split = append(split, removal, rest)
+		} else {
+			split = append(split, c)
+		}
+	}
+	d.pending = split
 }
 
 // commit makes the changes of the chosen places durable, with the earlier ones that they build on.

@@ -62,15 +62,15 @@ pub(crate) fn prepare_power_loss() -> Outcome {
 
 pub(crate) fn soak(arguments: &[String]) -> Outcome {
     let rest = &mut arguments.to_vec();
-    let minutes = take_number(rest, "--minutes")?.unwrap_or(120);
+    let mut test = cargo_test("--test robustness -- --nocapture --ignored");
+    if let Some(minutes) = take_number(rest, "--minutes")? {
+        test = test.variable("METASTORE_TEST_MINUTES", minutes.to_string());
+    }
     if !rest.is_empty() {
         return Err(misuse("expected only --minutes N"));
     }
     let program = std::env::var("METASTORE_TEST_PROGRAM").or_else(|_| build_release())?;
-    cargo_test("--test robustness -- --nocapture --ignored")
-        .variable("METASTORE_TEST_MINUTES", minutes.to_string())
-        .variable("METASTORE_TEST_PROGRAM", program)
-        .run()
+    test.variable("METASTORE_TEST_PROGRAM", program).run()
 }
 
 fn tests(selection: &str, arguments: &[String]) -> Result<Child, Failure> {

@@ -268,7 +268,9 @@ pub(crate) fn kubelet(arguments: &[String]) -> Outcome {
 }
 
 fn lint_workspace() -> Outcome {
-    Child::cargo("clippy --workspace --all-targets -- -D warnings").run()
+    // `--all-targets` leaves out the suites with `test = false`.
+    Child::cargo("clippy --workspace --all-targets -- -D warnings").run()?;
+    Child::cargo("clippy --workspace --test * -- -D warnings").run()
 }
 
 fn none(arguments: &[String]) -> Outcome {

@@ -10,7 +10,7 @@ use super::{Edit, Mutant, Verdict, build, build_server, check_names, line, searc
 use crate::command::{Child, Failure, Outcome, at_root};
 use crate::faults::prepare_power_loss;
 use crate::sim::in_sim;
-use crate::verbs::{cargo_test, words};
+use crate::verbs::{cargo_test, misuse, words};
 
 pub(super) const PREFIX: &str = "fsync:";
 const TABLE: &str = "sim/mutants/fsyncs.md";
@@ -41,6 +41,10 @@ pub(crate) fn fsyncs(names: &[String]) -> Outcome {
         Vec::from_iter(all.iter().filter_map(|it| Some((it, rest(it)?))))
     };
     let [seeds, disk, power] = KINDS.map(of_kind);
+    let count = seeds.len() + disk.len() + power.len();
+    if !names.is_empty() && count < all.len() {
+        return Err(misuse(format!("name only calls with a judge in {TABLE}")));
+    }
     build(&[])?;
     let mut missed = simulate(&Vec::from_iter(seeds.iter().map(|it| it.0)))?;
     missed += run_tests(&disk, &|test| in_sim("test", tree::MANIFEST).argument(test))?;
@@ -53,7 +57,6 @@ pub(crate) fn fsyncs(names: &[String]) -> Outcome {
                 .variable("METASTORE_TEST_PROGRAM", &server)
         })?;
     }
-    let count = seeds.len() + disk.len() + power.len();
     println!("{} of {count} removed fsyncs were noticed", count - missed);
     (missed == 0)
         .then_some(())
