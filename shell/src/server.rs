@@ -60,7 +60,7 @@ use metastore_core::state::checkpoint::BadMetadata;
 pub use metastore_core::survey::joiner::Owner;
 use metastore_disk::data_dir::MemberIdentity;
 use metastore_disk::data_dir::{DataDir, DataDirError};
-use metastore_disk::files::{PinnedDir, RealFiles};
+use metastore_disk::files::{PinnedPath, RealFiles};
 use metastore_disk::recovery::{OpenedData, RecoveryError};
 use metastore_disk::store::StoreFiles;
 use metastore_disk::wal_reader::WalReader;
@@ -365,7 +365,7 @@ impl Server {
 
 /// The parts of the context that are there before the member runs.
 struct Shared {
-    pins: [Arc<PinnedDir>; 2],
+    pins: [Arc<PinnedPath>; 2],
     memory: MemoryBudget,
     client_tls: Option<Tls>,
     membership_log: MembershipLog,
@@ -394,8 +394,13 @@ fn prepare(
     let memory =
         MemoryBudget::find(config.value_memory_bytes).on_disk(disk_monitor::smallest_disk(config));
     let (auth, client_tls, dialer) = load_keys(config).map_err(StartError::Security)?;
+    if let Some(path) = &config.wal_dir {
+        dir.set_wal_dir(path)?;
+    }
+    let pins = dir.pin()?;
     let identity = data::join_if_needed(config, dir, retired, &dialer)?;
     let (bootstrap, opened) = data::open(config, (dir, identity), memory, limits, &dialer)?;
+    data::check_after_wait(dir)?;
     let member_id = bootstrap.identity.member_id;
     let access_log = AccessLog::start(config, member_id).map_err(|error| {
         let dir = config.access_log.as_ref().map(|it| it.dir.clone());
@@ -416,7 +421,7 @@ fn prepare(
         has_obsolete_files: watch::Sender::default(),
         compacted_views: config.pages.retention.map(CompactedViews::new),
         access_log,
-        pins: dir.pin()?,
+        pins,
     };
     Ok((shared, bootstrap, opened))
 }

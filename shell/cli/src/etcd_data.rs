@@ -122,6 +122,7 @@ impl Rounds<'_> {
     async fn run(mut self) -> Result<()> {
         loop {
             let (answers, mut errors) = self.ask_all().await;
+            self.dir.check_after_wait()?;
             let decision = decide(&self.peers.offer.borrow(), &answers);
             match decision {
                 Decision::Commit => return Ok(()),

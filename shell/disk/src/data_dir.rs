@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use self::layout::{IDENTITY, VERSION, check_owner, sync_dir};
 use crate::directories;
-use crate::files::{Files, Lock, PinnedDir, RealFiles, read_whole, write_atomically};
+use crate::files::{Files, Lock, PinnedPath, RealFiles, read_whole, write_atomically};
 
 pub mod etcd;
 pub mod layout;
@@ -47,7 +47,7 @@ pub struct DataDir<F = RealFiles> {
     identity: Option<MemberIdentity>,
     /// The directory of the WAL, if it is a separate one.
     wal: Option<WalDir>,
-    pins: Option<[Arc<PinnedDir>; 2]>,
+    pins: Vec<Arc<PinnedPath>>,
     _lock: Lock,
 }
 
@@ -246,11 +246,31 @@ impl DataDir {
     }
 
     /// Pins the directories of the checkpoints and of the WAL for as long as this is open, and returns them in that order.
-    pub fn pin(&mut self) -> io::Result<[Arc<PinnedDir>; 2]> {
+    /// It fails if another process has pinned the first.
+    pub fn pin(&mut self) -> Result<[Arc<PinnedPath>; 2], DataDirError> {
+        let pin = |path: PathBuf, parents| {
+            PinnedPath::new(path.clone(), parents).map_err(|error| failed("open", &path, error))
+        };
         let parents = vec![self.root.clone(), self.root.join(MEMBER_DIR)];
-        let snap = PinnedDir::new(self.snap_dir(), parents)?;
-        let wal = PinnedDir::new(self.wal_dir(), Vec::new())?;
-        Ok(self.pins.insert([snap, wal]).clone())
+        let snap = pin(self.snap_dir(), parents)?;
+        // `LOCK` is not enough: it may have been deleted, and two data directories may share the folder `member`.
+        if !snap.try_lock() {
+            let path = self.root.clone();
+            return Err(DataDirError::Locked { path });
+        }
+        let wal = pin(self.wal_dir(), Vec::new())?;
+        self.pins = vec![Arc::clone(&snap), Arc::clone(&wal)];
+        // A mount point is emptied instead of replaced. Whatever fills it again brings a lock file of its own.
+        if let Some(WalDir { path, .. }) = &self.wal {
+            let lock = pin(path.join(WAL_LOCK), vec![path.clone()])?;
+            self.pins.push(lock);
+        }
+        Ok([snap, wal])
+    }
+
+    /// See [`PinnedPath::check_after_wait`]. It checks nothing before [`DataDir::pin`].
+    pub fn check_after_wait(&self) -> io::Result<()> {
+        self.pins.iter().try_for_each(|it| it.check_after_wait())
     }
 
     /// Returns the owner of a directory and whether a process is using it, without changing anything. `path` may also be
@@ -264,12 +284,12 @@ impl DataDir {
         };
         let is_inner =
             is_member_folder && fs::canonicalize(path).is_ok_and(|it| it.ends_with(MEMBER_DIR));
-        let lock = File::open(path.join(if is_inner { "../LOCK" } else { "LOCK" }));
-        let lock = lock.map(|it| it.try_lock_shared());
-        Ok((
-            owner?,
-            matches!(lock, Ok(Err(fs::TryLockError::WouldBlock))),
-        ))
+        let locks = [
+            path.join(if is_inner { "../LOCK" } else { "LOCK" }),
+            Self::member_folder(path)?.join("snap"),
+        ];
+        let is_held = |it: File| matches!(it.try_lock_shared(), Err(fs::TryLockError::WouldBlock));
+        Ok((owner?, locks.iter().flat_map(File::open).any(is_held)))
     }
 
     /// Returns the folder with `snap` and `wal`, for a path that [`DataDir::inspect`] accepts.
@@ -317,7 +337,7 @@ impl<F: Files> DataDir<F> {
             home,
             identity,
             wal: None,
-            pins: None,
+            pins: Vec::new(),
             _lock: lock,
         })
     }
@@ -344,7 +364,7 @@ impl<F: Files> DataDir<F> {
         // The name differs from that of the other lock, because the directory may be the same.
         let lock = self
             .files
-            .lock(&path.join("wal.lock"))
+            .lock(&path.join(WAL_LOCK))
             .map_err(failed("lock"))?;
         let lock = lock.ok_or_else(|| DataDirError::WalLocked {
             path: path.to_owned(),
@@ -534,6 +554,7 @@ pub const MEMBER_DIR: &str = "member";
 pub const WAL_DIR: &str = "member/wal";
 /// The file in the WAL directory in which a member records its newest backup.
 pub const BACKUP_BOOKMARK: &str = "last-backup";
+const WAL_LOCK: &str = "wal.lock";
 /// The checkpoint directory, relative to the data directory.
 pub const SNAP_DIR: &str = "member/snap";
 

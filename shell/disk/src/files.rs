@@ -8,12 +8,12 @@ use std::path::{Path, PathBuf};
 
 use metastore_core::mvcc::Wait;
 
-pub use self::pinned_dir::PinnedDir;
-use self::pinned_dir::{own_dir, own_file};
+pub use self::pinned_path::PinnedPath;
+use self::pinned_path::{own_dir, own_file};
 use crate::directories;
 
 pub mod faulty;
-mod pinned_dir;
+mod pinned_path;
 
 /// A file system. The provided methods call the operating system, because tests replace only the writes. The simulator
 /// replaces every method.
@@ -118,7 +118,7 @@ pub struct Metadata {
     pub device: u64,
 }
 
-/// The real file system, apart from what has replaced a [`PinnedDir`].
+/// The real file system, apart from what has replaced a [`PinnedPath`].
 #[derive(Debug, Clone, Copy, Default)]
 pub struct RealFiles;
 

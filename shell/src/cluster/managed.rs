@@ -1,10 +1,12 @@
 //! Runs the core's [`Joiner`] and [`Forcer`] for a member with `--initial-cluster-state auto`, before the member itself starts.
 
 use std::cell::RefCell;
+use std::collections::BTreeSet;
+use std::path::PathBuf;
 use std::rc::Rc;
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use metastore_core::api::history::Position;
 use metastore_core::api::join::{ClusterDescription, JoinResponse, Obstacle, Verdict};
 use metastore_core::api::standing::{Answer, Question, Standing};
@@ -51,7 +53,7 @@ pub(crate) fn join(
             Duration::ZERO,
             config.election_timeout,
         );
-        let Some(cluster) = block_on(run_rounds(config, dialer, joiner))?? else {
+        let Some(cluster) = block_on(run_rounds(config, dialer, joiner, data))?? else {
             data.forget_joining_id()?;
             continue;
         };
@@ -139,12 +141,14 @@ async fn run_rounds(
     config: &mut Config,
     dialer: &Dialer,
     joiner: Joiner,
+    data: &DataDir,
 ) -> Result<Option<ClusterDescription>> {
     let (joiner, began) = (Rc::new(RefCell::new(joiner)), Instant::now());
     let answering = Rc::clone(&joiner);
     serve(config, dialer, move |it| answering.borrow_mut().answer(it))?;
     let (mut log_limit, mut next_backup_check) = (LogRateLimit::default(), Instant::now());
     let mut waiting: (Option<Obstacle>, Instant) = (None, Instant::now());
+    let files = data_files(data);
     loop {
         reload_list(config, &mut log_limit);
         let (mut question, urls) = joiner.borrow_mut().begin_round(
@@ -167,6 +171,13 @@ async fn run_rounds(
         if checks && !may_bootstrap {
             next_backup_check = Instant::now() + BACKUP_CHECK_PAUSE;
         }
+        // It would go on calling itself empty beside a restore, and the others would bootstrap an empty store.
+        data.check_after_wait()?;
+        ensure!(
+            data_files(data).is_subset(&files),
+            "data were copied into {} while this member was waiting, so start it again",
+            config.data_dir.display()
+        );
         let obstacle = match joiner.borrow_mut().end_round(&round.answers, may_bootstrap) {
             Decision::Start(cluster) => return Ok(Some(cluster)),
             Decision::DrawNewId => return Ok(None),
@@ -185,6 +196,23 @@ async fn run_rounds(
         }
         sleep((waiting.1.elapsed() / 8).clamp(PAUSE_MIN, PAUSE_MAX)).await;
     }
+}
+
+/// The checkpoints and the WAL segments, of this server or of etcd.
+fn data_files(data: &DataDir) -> BTreeSet<PathBuf> {
+    let folders = [data.snap_dir(), data.wal_dir()].map(std::fs::read_dir);
+    let paths = folders
+        .into_iter()
+        .flatten()
+        .flatten()
+        .flatten()
+        .map(|it| it.path());
+    paths
+        .filter(|it| {
+            it.extension()
+                .is_some_and(|it| it == "wal" || it == "checkpoint")
+        })
+        .collect()
 }
 
 /// Whether the other answers are not worth a long wait. Only the leader can admit this process, however long its name takes to

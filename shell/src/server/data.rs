@@ -25,9 +25,6 @@ pub(super) fn join_if_needed(
     retired: Option<Owner>,
     dialer: &Dialer,
 ) -> Result<Option<MemberIdentity>, StartError> {
-    if let Some(path) = &config.wal_dir {
-        data.set_wal_dir(path)?;
-    }
     data.finish_moving_aside()?;
     let stored = data.identity().cloned();
     let retired = retired.filter(|it| {
@@ -87,6 +84,7 @@ pub(super) fn open(
     };
     let options = (options::wal_options(config, memory), store);
     let is_replaceable = config.is_managed_with_others();
+    check_after_wait(data)?;
     let mut opened = match recovery::open(data, &identity, options, Loading::Parallel) {
         Err(error) if data.yielded()?.is_some_and(|it| it.may_have_writes) => {
             return Err(StartError::Data(format!(
@@ -154,6 +152,7 @@ fn force(
         true => block_on(managed::confirm_forcing(config, own.clone(), dialer))??,
         false => Some(Vec::new()),
     };
+    check_after_wait(data)?;
     let Some(given_up) = given_up else {
         return Ok(false);
     };
@@ -167,6 +166,12 @@ fn force(
         given_up,
     })?;
     Ok(true)
+}
+
+/// Ends the start if an operator has replaced a directory meanwhile.
+pub(super) fn check_after_wait(data: &DataDir) -> Result<(), StartError> {
+    data.check_after_wait()
+        .map_err(|it| StartError::Data(it.to_string()))
 }
 
 fn bootstrap_error(error: impl std::fmt::Display) -> StartError {

@@ -8,6 +8,7 @@ use std::fs::{self, File};
 use std::io::{self, ErrorKind, Read};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use metastore_core::conversion::Offer;
 use metastore_core::raft::RESTORED_INDEX;
@@ -18,7 +19,7 @@ use super::{
     DataDir, LAYOUT_VERSION, MEMBER_DIR, MemberIdentity, SNAP_DIR, WAL_DIR, read_identity,
 };
 use crate::checkpoint_file::Checkpoints;
-use crate::files::{Files, RealFiles, write_atomically};
+use crate::files::{Files, PinnedPath, RealFiles, write_atomically};
 use crate::wal_file::{Wal, WalOptions};
 
 #[cfg(test)]
@@ -38,7 +39,7 @@ const START_BYTES: u64 = 8 << 20;
 pub struct EtcdDir {
     root: PathBuf,
     separate_wal: Option<PathBuf>,
-    lock: File,
+    pin: Arc<PinnedPath>,
 }
 
 /// What a member has prepared.
@@ -80,13 +81,13 @@ impl EtcdDir {
     /// # Errors
     /// If only a part of etcd's files is there, if they are mixed with ours, or if another process converts them.
     pub fn open(root: &Path, separate_wal: Option<&Path>) -> io::Result<Option<Self>> {
-        let Ok(snap) = File::open(root.join(SNAP_DIR)) else {
+        let Ok(pin) = PinnedPath::new(root.join(SNAP_DIR), Vec::new()) else {
             return Ok(None);
         };
         let dir = Self {
             root: root.to_owned(),
             separate_wal: separate_wal.map(Path::to_owned),
-            lock: snap,
+            pin,
         };
         let has_own = |folder: PathBuf, kind: &str| {
             names(&folder)
@@ -113,15 +114,17 @@ impl EtcdDir {
                 "it has etcd's WAL but not its database, member/snap/db; put that file back, or restore a backup",
             ),
         };
-        match problem.or_else(|| {
-            dir.lock
-                .try_lock()
-                .is_err_and(is_held)
-                .then_some("another process is converting it")
-        }) {
+        match problem
+            .or_else(|| (!dir.pin.try_lock()).then_some("another process is converting it"))
+        {
             Some(problem) => Err(io::Error::other(problem)),
             None => Ok(Some(dir)),
         }
+    }
+
+    /// See [`PinnedPath::check_after_wait`].
+    pub fn check_after_wait(&self) -> io::Result<()> {
+        self.pin.check_after_wait()
     }
 
     /// Opens etcd's database and takes its lock. Snapshots that etcd has received but not installed yet follow it.
@@ -173,6 +176,7 @@ impl EtcdDir {
 
     /// Forgets what was prepared before, and creates an empty file for the checkpoint.
     pub fn begin(&self) -> io::Result<File> {
+        self.check_after_wait()?;
         create_dir(&self.folder())?;
         unless_missing(durably(&self.plan_path(), |it| fs::remove_file(it)))?;
         File::options()
@@ -218,7 +222,8 @@ impl EtcdDir {
     /// Deletes the files of a conversion that has failed before its commit. A checkpoint that other members know of stays,
     /// because they may have committed to it.
     pub fn abandon(&self) -> io::Result<()> {
-        match has_marker(&self.root) || self.prepared().is_some_and(|it| it.members.len() > 1) {
+        let is_known = self.prepared().is_some_and(|it| it.members.len() > 1);
+        match is_known || has_marker(&self.root) || self.pin.check_same().is_err() {
             true => Ok(()),
             false => unless_missing(fs::remove_dir_all(self.folder())),
         }

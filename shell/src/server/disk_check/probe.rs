@@ -14,7 +14,7 @@ use metastore_core::member::Input;
 use metastore_core::storage::checkpoint::manifest::Manifest;
 use metastore_disk::data_dir::MEMBER_DIR;
 use metastore_disk::data_dir::layout::{IDENTITY, VERSION};
-use metastore_disk::files::{PinnedDir, RealFiles};
+use metastore_disk::files::{PinnedPath, RealFiles};
 use metastore_disk::wal_reader::WalReader;
 use rustix::io::Errno;
 
@@ -53,7 +53,7 @@ pub(in crate::server) struct Probe {
 }
 
 struct Directory {
-    pin: Arc<PinnedDir>,
+    pin: Arc<PinnedPath>,
     syncs: bool,
     /// When it last took a write.
     written_at: Option<Instant>,
@@ -63,7 +63,7 @@ impl Probe {
     /// `pins` are the directories of the checkpoints and of the WAL. `segment_bytes` is the size of a WAL segment.
     pub(in crate::server) fn new(
         config: &Config,
-        pins: [Arc<PinnedDir>; 2],
+        pins: [Arc<PinnedPath>; 2],
         (segments, segment_bytes): (WalReader<RealFiles>, u64),
         troubles: Troubles,
     ) -> Self {

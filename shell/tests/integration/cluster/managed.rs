@@ -8,7 +8,7 @@ use metastore_test_support::certificates::Authority;
 use metastore_test_support::cluster::{Cluster, get, put};
 use metastore_test_support::eventually::eventually;
 use metastore_test_support::server_process::{
-    ProcessOutput, ServerProcess, program_under_test, run_to_exit,
+    ProcessOutput, ServerProcess, copy_directory, program_under_test, run_to_exit,
 };
 use serde_json::Value;
 
@@ -231,6 +231,33 @@ async fn empty_members_with_backups_wait_for_a_restore_or_an_override() {
     }
     cluster.start();
     assert_eq!(get(&cluster.members[0], "k", false).await, Ok(None));
+}
+
+#[tokio::test]
+async fn a_waiting_member_exits_when_its_directory_is_filled_or_replaced() {
+    let mut source = ServerProcess::metastore(&[]);
+    source.start();
+    source.stop();
+    let member = &mut managed(3, &[]).members[1];
+    // The last start has the data that the one before it was given.
+    for (flags, wait, is_replaced) in [
+        (&[][..], "this member is waiting", true),
+        (&[], "this member is waiting", false),
+        (&["--force-new-cluster"], "for up to ten seconds", true),
+    ] {
+        if !is_replaced {
+            member.wipe();
+        }
+        member.set_extra_flags(flags);
+        member.spawn();
+        logs(member, wait).await;
+        if is_replaced {
+            std::fs::remove_dir_all(member.data_dir()).unwrap();
+        }
+        copy_directory(&source.data_dir(), &member.data_dir());
+        assert_eq!(member.wait_for_exit().code(), Some(1));
+        assert!(member.stderr().contains("so start it again"));
+    }
 }
 
 #[tokio::test]

@@ -191,3 +191,19 @@ async fn the_files_stay_above_the_folder_until_the_cluster_version_is_known() {
     metastore_test_support::http_client::get(first.client_address(), "/metrics").await;
     assert!(root.join("identity").exists() && !root.join("member/version").exists());
 }
+
+/// Two containers whose volume is mounted at `member` share that folder too, and each has a `LOCK` of its own.
+#[test]
+fn a_second_process_is_refused_even_without_the_lock_file_of_the_first() {
+    let [mut first, mut second] = [(); 2].map(|()| ServerProcess::metastore(&[]));
+    first.start();
+    let (used, other) = (first.data_dir(), second.data_dir());
+    fs::create_dir_all(&other).unwrap();
+    std::os::unix::fs::symlink(used.join("member"), other.join("member")).unwrap();
+    fs::remove_file(used.join("LOCK")).unwrap();
+    for dir in [other, used] {
+        second.set_extra_flags(&[&format!("--data-dir={}", dir.display())]);
+        let log = second.run_to_error().stderr;
+        assert!(log.contains("another process"), "{log}");
+    }
+}

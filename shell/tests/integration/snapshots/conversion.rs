@@ -334,6 +334,27 @@ async fn a_forgotten_force_in_the_state_auto_does_not_convert_a_stale_member_alo
 
 #[tokio::test]
 #[ignore = "needs etcd and its tools"]
+async fn a_conversion_that_waits_leaves_a_directory_in_the_place_of_its_own_alone() {
+    let mut cluster = Cluster::of(2, &[]);
+    let members = &mut cluster.members;
+    start_with(members, &etcd());
+    members.iter_mut().for_each(ServerProcess::kill);
+    swap(&mut members[..1], &program_under_test());
+    logs(&members[0], "remote-peer-name").await;
+    let (place, other) = (members[0].data_dir(), members[1].data_dir());
+    let before = Vec::from_iter(contents(&other.join("member/snap")).into_values());
+    fs::rename(&place, place.with_file_name("moved")).unwrap();
+    fs::rename(other, &place).unwrap();
+    assert_eq!(members[0].wait_for_exit().code(), Some(1));
+    logs(&members[0], "so start it again").await;
+    assert_eq!(
+        Vec::from_iter(contents(&place.join("member/snap")).into_values()),
+        before
+    );
+}
+
+#[tokio::test]
+#[ignore = "needs etcd and its tools"]
 async fn etcdutl_can_restore_into_the_directory_of_a_member() {
     let (folder, mut server) = (Folder::new(), started(&program_under_test(), &[]));
     let member = server.data_dir().join("member");

@@ -120,6 +120,26 @@ async fn a_copy_in_the_place_of_a_directory_is_left_alone_and_the_original_stays
 }
 
 #[tokio::test]
+async fn a_separate_wal_directory_that_is_emptied_and_filled_again_is_left_alone() {
+    let wal = tempfile::tempdir().unwrap();
+    let mut server = ServerProcess::metastore(&[&format!("--wal-dir={}", wal.path().display())]);
+    server.start();
+    put(&server, "k", "v").await.unwrap();
+    eventually("a spare segment", async || {
+        fs::metadata(wal.path().join("spare.tmp")).map_err(|it| it.to_string())
+    })
+    .await;
+    let copy = tree(wal.path());
+    for (path, bytes) in copy.iter().rev() {
+        fs::remove_file(path).unwrap();
+        fs::write(path, bytes).unwrap();
+    }
+    let _ = put_large(&server, 0..5).await;
+    assert!(tree(wal.path()) == copy);
+    reports(&server, "were deleted or moved").await;
+}
+
+#[tokio::test]
 async fn a_member_notices_files_that_are_emptied_or_replaced_by_a_copy() {
     for (name, problem) in [
         ("member/identity", "it is empty"),

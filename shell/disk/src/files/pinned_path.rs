@@ -12,23 +12,23 @@ use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
 
-static PINS: Mutex<Vec<Weak<PinnedDir>>> = Mutex::new(Vec::new());
+static PINS: Mutex<Vec<Weak<PinnedPath>>> = Mutex::new(Vec::new());
 
-/// A directory that a path must keep leading to, until this is dropped.
+/// A directory or a lock file that a path must keep leading to, until this is dropped.
 #[derive(Debug)]
-pub struct PinnedDir {
+pub struct PinnedPath {
     /// Where it belongs.
     pub path: PathBuf,
     /// The id of its file system.
     pub device: u64,
     inode: u64,
     parents: Vec<PathBuf>,
-    /// It stays open, so that no other directory can get its inode.
-    _file: File,
+    /// It stays open, so that nothing else can get its inode.
+    file: File,
 }
 
-impl PinnedDir {
-    /// While another directory is at `path`, the files directly in it and in `parents` seem to be missing.
+impl PinnedPath {
+    /// While another one is at `path`, the files directly in it and in `parents` seem to be missing.
     pub(crate) fn new(path: PathBuf, parents: Vec<PathBuf>) -> io::Result<Arc<Self>> {
         let file = File::open(&path)?;
         let found = file.metadata()?;
@@ -37,7 +37,7 @@ impl PinnedDir {
             device: found.dev(),
             inode: found.ino(),
             parents,
-            _file: file,
+            file,
         });
         let mut pins = PINS.lock();
         pins.retain(|it| it.strong_count() > 0);
@@ -45,9 +45,25 @@ impl PinnedDir {
         Ok(pin)
     }
 
+    /// Takes its lock, and returns `false` if another process has it. Some file systems cannot lock a directory, which counts
+    /// as a success.
+    pub(crate) fn try_lock(&self) -> bool {
+        !matches!(self.file.try_lock(), Err(fs::TryLockError::WouldBlock))
+    }
+
     /// Fails with `NotFound` if the path now leads to another directory, or to none.
     pub fn check_same(&self) -> io::Result<()> {
         self.compare(&fs::metadata(&self.path)?)
+    }
+
+    /// The same, with a message that ends a start. Call it after each wait, because what the start has read may be out of date.
+    pub fn check_after_wait(&self) -> io::Result<()> {
+        self.check_same().map_err(|error| {
+            io::Error::other(format!(
+                "{}: {error}; that happened while this member was starting, so start it again",
+                self.path.display()
+            ))
+        })
     }
 
     fn compare(&self, found: &fs::Metadata) -> io::Result<()> {
