@@ -43,10 +43,20 @@ async fn start_with_learner(cluster: &mut Cluster, program: &Path) -> u64 {
     start_with(&mut members[..1], program);
     let id = add_learner(&members[0], "http://127.0.0.1:1").await;
     let mut first = members[0].connect().await;
+    // etcd 3.4.16 drops a change that follows another too closely, and never answers it. Its raft library takes the earlier
+    // one for applied only in its next round, which a write brings about.
+    cluster::put(&members[0], "after", "an addition")
+        .await
+        .unwrap();
     let second_learner = first.add_member("http://127.0.0.1:2", true).await;
     assert!(second_learner.unwrap_err().contains("too many learner"));
-    // etcd drops a change that follows another too closely.
-    eventually("a removal", async || first.clone().remove_member(id).await).await;
+    cluster::put(&members[0], "before", "a removal")
+        .await
+        .unwrap();
+    first.remove_member(id).await.unwrap();
+    cluster::put(&members[0], "after", "a removal")
+        .await
+        .unwrap();
     let id = add_learner(&members[0], &members[1].peer_url()).await;
     members[1].set_cluster(&list, "existing");
     swap(&mut members[1..], program);
