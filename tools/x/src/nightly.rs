@@ -19,13 +19,18 @@ const VALUE_MEMORY: &str = "METASTORE_TEST_VALUE_MEMORY_BYTES";
 
 #[rustfmt::skip]
 const PARTS: &[Part] = &[
-    ("seeds", || x("sim --seeds 10000")),
+    ("seeds-1", seeds),
+    ("seeds-2", seeds),
+    ("seeds-3", seeds),
+    ("seeds-4", seeds),
+    ("seeds-5", seeds),
     ("careless", || x("sim --seeds 3000 --set careless_mistakes=8")),
     ("scenarios", || x("sim scenario all")),
     ("coverage", || x("sim coverage")),
     ("mutants", || x("mutants --seeds 300")),
     ("drawn-mutants", || x(&format!("mutants --draw {}", std::process::id()))),
     ("processes", processes),
+    ("full-stores", || cargo_test("--test integration -- --ignored ::nightly_").run()),
     ("robustness", || x("robustness --runs 200")),
     ("robustness-mutants", || x("robustness --mutants")),
     ("power-loss", || x("power-loss --runs 1000")),
@@ -89,6 +94,11 @@ fn run(parts: &[Part], names: &[String], passed: &Path) -> Outcome {
 
 fn x(words: &str) -> Outcome {
     Child::cargo(&format!("x {words}")).run()
+}
+
+/// All 10,000 seeds take hours, so an interruption must not undo them.
+fn seeds() -> Outcome {
+    x("sim --seeds 2000")
 }
 
 fn processes() -> Outcome {

@@ -147,15 +147,9 @@ fn compaction_record(revision: i64) -> TxnRequest {
     }
 }
 
-/// As in etcd, NOSPACE outlasts a restart, so the member is not healthy.
-fn start_full(server: &mut ServerProcess) {
-    server.spawn();
-    server.wait_for_health("/health?exclude=NOSPACE");
-}
-
 #[test]
-#[ignore = "takes over ten seconds of CPU time, so CI runs it"]
-fn a_store_that_fills_its_memory_can_be_read_restarted_and_emptied() {
+#[ignore = "takes about a minute of CPU time or more"]
+fn nightly_a_store_that_fills_its_memory_can_be_read_restarted_and_emptied() {
     let mut server = ServerProcess::metastore(&["--quota-backend-bytes=-1"]);
     server.limit_memory(LIMIT);
     server.start();
@@ -172,7 +166,7 @@ fn a_store_that_fills_its_memory_can_be_read_restarted_and_emptied() {
         for _ in 0..2 {
             assert_eq!(read_all(&mut connection, INLINE_BYTES).await, stored);
             server.kill();
-            start_full(&mut server);
+            server.start_full();
             connection = server.connect().await;
             let rejected = connection
                 .kv
@@ -252,7 +246,7 @@ fn small_keys_that_fill_the_memory_can_be_deleted_at_once() {
         assert_eq!(error.as_deref(), Some(FULL));
         let revision = delete_all(&mut connection).await;
         server.kill();
-        start_full(&mut server);
+        server.start_full();
         connection = server.connect().await;
         let recorded = connection.kv.txn(compaction_record(revision)).await;
         recorded.expect("room is kept, also beside what deletions leave");
@@ -267,8 +261,8 @@ fn small_keys_that_fill_the_memory_can_be_deleted_at_once() {
 /// The memory of a quorum sets the limit, also while a member is down. A member that has as much must be able to start with its
 /// data, and to receive a snapshot that does not fit beside them.
 #[test]
-#[ignore = "takes over ten seconds of CPU time, so CI runs it"]
-fn a_cluster_stores_no_more_than_a_quorum_can_hold() {
+#[ignore = "takes about a minute of CPU time or more"]
+fn nightly_a_cluster_stores_no_more_than_a_quorum_can_hold() {
     let flags = [
         "--quota-backend-bytes=-1",
         "--snapshot-catchup-entries=10",
@@ -301,7 +295,7 @@ fn a_cluster_stores_no_more_than_a_quorum_can_hold() {
         compact(&mut connection, revision).await;
         wait_until_compacted(&cluster.members[0]).await;
         let stored = fill(&mut connection).await;
-        start_full(&mut cluster.members[1]);
+        cluster.members[1].start_full();
         let mut back = cluster.members[1].connect().await;
         assert_eq!(read_all(&mut back, INLINE_BYTES).await, stored);
         assert!(cluster.members[1].is_running());
@@ -368,7 +362,7 @@ fn small_requests_that_write_large_values_again_exhaust_the_memory_neither_at_on
             revision += 1;
         }
         server.kill();
-        start_full(&mut server);
+        server.start_full();
         assert_eq!(
             read_all(&mut server.connect().await, VALUE_BYTES).await,
             100

@@ -20,8 +20,8 @@ fn limited(folder: &Folder, limit: usize, arguments: &str) -> std::process::Comm
 }
 
 #[tokio::test]
-#[ignore = "takes over ten seconds of CPU time, so CI runs it"]
-async fn a_store_larger_than_memory_reaches_a_follower_and_a_restored_member() {
+#[ignore = "takes about a minute of CPU time or more"]
+async fn nightly_a_store_larger_than_memory_reaches_a_follower_and_a_restored_member() {
     let value = |number: usize| format!("{number:08}").repeat(MIB / 8);
     let mut cluster = Cluster::of(3, &[]);
     cluster

@@ -219,27 +219,31 @@ impl ServerProcess {
         if self.member.scheme == "https" {
             return self.wait_until_ready();
         }
-        self.wait_for_health("/health");
+        let address = self.client_address();
+        self.wait_until(START_LIMIT, || check_health(address, "/health"));
     }
 
-    /// The same for this path with its query.
-    pub fn wait_for_health(&mut self, path: &str) {
+    /// Starts a member whose store is full. As in etcd, NOSPACE outlasts a restart, so it does not become healthy.
+    pub fn start_full(&mut self) {
+        self.spawn();
         let address = self.client_address();
-        self.wait_until(|| check_health(address, path));
+        self.wait_until(FULL_START_LIMIT, || {
+            check_health(address, "/health?exclude=NOSPACE")
+        });
     }
 
     /// Waits until it logs that it is ready. A learner never becomes healthy.
     pub fn wait_until_ready(&mut self) {
         let log = self.stderr_file();
-        self.wait_until(|| match read_log(&log).contains(READY) {
+        self.wait_until(START_LIMIT, || match read_log(&log).contains(READY) {
             true => Ok(()),
             false => Err(io::Error::other(format!("it has not logged {READY:?}"))),
         });
     }
 
-    fn wait_until(&mut self, probe: impl FnMut() -> io::Result<()>) {
+    fn wait_until(&mut self, limit: Duration, probe: impl FnMut() -> io::Result<()>) {
         let process = self.process.as_mut().expect("the server was started");
-        let ready = process.wait_until(START_LIMIT, probe);
+        let ready = process.wait_until(limit, probe);
         ready.unwrap_or_else(|error| panic!("{error}"));
     }
 
@@ -496,6 +500,8 @@ pub fn free_ports() -> [u16; 2] {
 
 const NAME: &str = "one";
 const START_LIMIT: Duration = Duration::from_secs(30);
+/// A debug build takes 23 s of CPU time to replay and load a million keys on a 2 GHz core, which other tests share.
+const FULL_START_LIMIT: Duration = Duration::from_secs(120);
 const STOP_LIMIT: Duration = Duration::from_secs(20);
 /// Enough for a debug build to restore a few hundred megabytes on a busy machine.
 const COMMAND_LIMIT: Duration = Duration::from_secs(90);

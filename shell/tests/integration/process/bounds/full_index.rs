@@ -67,8 +67,8 @@ async fn an_unread_list_does_not_keep_the_keys_that_have_been_written_again() {
 }
 
 #[tokio::test]
-#[ignore = "takes over ten seconds of CPU time, so CI runs it"]
-async fn a_short_wal_with_a_million_tiny_keys_and_their_delete_is_replayed() {
+#[ignore = "takes about a minute of CPU time or more"]
+async fn nightly_a_short_wal_with_a_million_tiny_keys_and_their_delete_is_replayed() {
     let mut server = start_with(0).await;
     fill_index(&server, 8, 0).await;
     // On a busy machine the call times out, but the delete goes on.
@@ -78,8 +78,7 @@ async fn a_short_wal_with_a_million_tiny_keys_and_their_delete_is_replayed() {
     })
     .await;
     server.stop();
-    server.spawn();
-    server.wait_for_health("/health?exclude=NOSPACE");
+    server.start_full();
     assert!(
         peak_bytes(&server) < MEMORY_BYTES,
         "{}",
@@ -112,8 +111,8 @@ async fn a_follower_makes_no_copy_of_the_keys_of_a_lease() {
 }
 
 #[tokio::test]
-#[ignore = "takes over ten seconds of CPU time, so CI runs it"]
-async fn a_sort_by_values_in_files_takes_little_memory_for_each_key() {
+#[ignore = "takes about a minute of CPU time or more"]
+async fn nightly_a_sort_by_values_in_files_takes_little_memory_for_each_key() {
     const KEYS: usize = 3000 * 128;
     let server = start_with(0).await;
     let mut kv = server.connect().await.kv;

@@ -121,8 +121,8 @@ fn run_client(server: &ServerProcess, seed: u64) -> Calls {
 }
 
 #[tokio::test]
-#[ignore = "takes two minutes of CPU time, so CI runs it"]
-async fn no_requests_exhaust_a_small_member_with_a_large_store() {
+#[ignore = "takes about a minute of CPU time or more"]
+async fn nightly_no_requests_exhaust_a_small_member_with_a_large_store() {
     let (server, seed) = (
         start_with(KEYS).await,
         seed_of_this_run() / CLIENTS * CLIENTS,
