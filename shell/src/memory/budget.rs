@@ -120,7 +120,11 @@ impl MemoryBudget {
         let state_bytes = self
             .state_bytes
             .zip(self.spare_bytes)
-            .map(|(state, spare)| state.saturating_sub(added).max(state_bytes_min(spare)));
+            .map(|(state, spare)| {
+                state
+                    .saturating_sub(added)
+                    .max(state_bytes_min(spare).min(state))
+            });
         Self {
             values,
             state_bytes,
@@ -170,9 +174,14 @@ impl MemoryBudget {
                 .min(limit.usable().saturating_sub(HEADROOM_BYTES) / 7 * 5),
         }
         .max(state_bytes_min(spare_bytes));
+        // This lowers only the quota. A larger store still starts.
+        let mapped_bytes_max = match limit.counts_mappings() {
+            true => (limit.usable().saturating_sub(MAPPED_HEADROOM_BYTES) / 7 * 5).max(spare_bytes),
+            false => u64::MAX,
+        };
         Self {
             limit_bytes: Some(limit.bytes),
-            state_bytes: Some(state_bytes),
+            state_bytes: Some(state_bytes.min(mapped_bytes_max)),
             spare_bytes: Some(spare_bytes),
             log_bytes,
             values: ValueConfig {
@@ -206,6 +215,9 @@ const PROGRAM_BYTES: u64 = 64 << 20;
 
 /// The bytes that a full state and its tombstones leave of a low limit.
 const HEADROOM_BYTES: u64 = 96 << 20;
+
+/// The same under a `ulimit`. That also counts 34 MiB of stacks, and up to 45 MiB that mimalloc has mapped but not touched.
+const MAPPED_HEADROOM_BYTES: u64 = 144 << 20;
 
 /// The limits of the log's share, in bytes. With more, starts would only be slower; with less, checkpoints would never
 /// end.
