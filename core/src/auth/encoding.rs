@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use metastore_proto::authpb::Permission;
 
-use super::store::{AuthStore, User, has_valid_range, permissions};
+use super::store::{AuthStore, User, has_valid_range, permissions, role_entry};
 use crate::api::auth::UserPassword;
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -83,10 +83,7 @@ impl AuthStore {
             ..Self::default()
         };
         for role in encoded.roles {
-            let permissions = role
-                .permissions
-                .into_iter()
-                .map(|it| ((it.key, it.range_end), it.perm_type));
+            let permissions = role.permissions.into_iter().map(role_entry);
             store.roles.insert(role.name.into(), permissions.collect());
         }
         for user in encoded.users {

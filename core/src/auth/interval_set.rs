@@ -1,8 +1,12 @@
 //! A set of keys, as sorted intervals that neither overlap nor touch.
 
 use std::ops::{Bound, Range};
+use std::sync::Arc;
 
 use crate::api::key::{KeyRange, Keys};
+
+/// Each set has its own copy of the prefix, so its length is limited.
+const PREFIX_BYTES_MAX: usize = 256;
 
 /// An immutable set of keys. A lookup takes logarithmic time and mostly compares integers instead of byte strings.
 #[derive(Default)]
@@ -16,41 +20,48 @@ pub(crate) struct IntervalSet {
     /// The same of each end. The largest number stands for an end after all keys with the prefix.
     end_heads: Vec<u128>,
     /// The ranges before they were merged that contain no other one. Both their starts and their ends ascend.
-    innermost: Vec<Range<Box<[u8]>>>,
+    innermost: Vec<Range<Arc<[u8]>>>,
 }
 
+/// A range of keys. Clones share its bytes, so the sets of many users do not multiply the keys of a role.
+#[derive(Clone)]
 #[cfg_attr(feature = "simulation", derive(Debug, PartialEq))]
-struct Interval {
-    start: Box<[u8]>,
+pub(crate) struct Interval {
+    start: Arc<[u8]>,
     /// The first key after the interval. `None` if there is none.
-    end: Option<Box<[u8]>>,
+    end: Option<Arc<[u8]>>,
+}
+
+impl From<KeyRange<'_>> for Interval {
+    fn from(range: KeyRange<'_>) -> Self {
+        Self {
+            start: range.start().into(),
+            end: match range {
+                KeyRange::One(key) => Some([key, &[0]].concat().into()),
+                KeyRange::Between(_, end) => Some(end.into()),
+                KeyRange::From(_) => None,
+            },
+        }
+    }
 }
 
 impl IntervalSet {
     /// Builds the union of `ranges`, which must all be non-empty.
-    pub(crate) fn new<'a>(ranges: impl Iterator<Item = KeyRange<'a>>) -> Self {
-        let mut ranges: Vec<KeyRange> = ranges.collect();
-        ranges.sort_by_key(KeyRange::start);
+    pub(crate) fn new(ranges: impl Iterator<Item = impl Into<Interval>>) -> Self {
+        let mut ranges: Vec<Interval> = ranges.map(Into::into).collect();
+        ranges.sort_by(|one, other| one.start.cmp(&other.start));
         let mut intervals: Vec<Interval> = Vec::new();
-        let mut innermost: Vec<Range<Box<[u8]>>> = Vec::new();
-        for range in ranges {
-            let end: Option<Box<[u8]>> = match range {
-                KeyRange::One(key) => Some([key, &[0]].concat().into()),
-                KeyRange::Between(_, end) => Some(end.into()),
-                KeyRange::From(_) => None,
-            };
+        let mut innermost: Vec<Range<Arc<[u8]>>> = Vec::new();
+        for Interval { start, end } in ranges {
             if let Some(end) = &end {
                 while innermost.pop_if(|outer| outer.end >= *end).is_some() {}
-                innermost.push(range.start().into()..end.clone());
+                innermost.push(Arc::clone(&start)..Arc::clone(end));
             }
             match intervals.last_mut() {
-                Some(last) if last.end.as_deref().is_none_or(|it| range.start() <= it) => {
+                Some(last) if last.end.as_deref().is_none_or(|it| *start <= *it) => {
                     last.end = last.end.take().zip(end).map(|(one, other)| one.max(other));
                 }
-                _ => intervals.push(Interval {
-                    start: range.start().into(),
-                    end,
-                }),
+                _ => intervals.push(Interval { start, end }),
             }
         }
         let (Some(first), Some(last)) = (intervals.first(), intervals.last()) else {
@@ -59,7 +70,8 @@ impl IntervalSet {
         let common = first
             .start
             .iter()
-            .zip(&last.start)
+            .zip(&*last.start)
+            .take(PREFIX_BYTES_MAX)
             .take_while(|(a, b)| a == b)
             .count();
         let prefix = &first.start[..common];

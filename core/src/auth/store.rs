@@ -7,7 +7,7 @@ use im::OrdMap;
 use metastore_proto::authpb::Permission;
 use metastore_proto::authpb::permission::Type;
 
-use super::interval_set::IntervalSet;
+use super::interval_set::{Interval, IntervalSet};
 use crate::api::auth::{AuthChange, UserPassword};
 use crate::api::error::AuthError;
 use crate::api::key::KeyRange;
@@ -27,8 +27,25 @@ pub struct AuthStore {
     pub(super) roles: OrdMap<Arc<str>, Role>,
 }
 
-/// The type of each permission, by `key` and `range_end`. An unknown type is kept and allows nothing.
-pub(super) type Role = OrdMap<(Vec<u8>, Vec<u8>), i32>;
+/// The permissions of a role, by `key` and `range_end`.
+pub(super) type Role = OrdMap<(Vec<u8>, Vec<u8>), Grant>;
+
+#[derive(Clone)]
+#[cfg_attr(feature = "simulation", derive(Debug, PartialEq))]
+pub(super) struct Grant {
+    /// The permission's [`Type`]. An unknown type is kept and allows nothing.
+    pub(super) kind: i32,
+    keys: Interval,
+}
+
+/// The entry of a [`Role`] for this permission.
+pub(super) fn role_entry(permission: Permission) -> ((Vec<u8>, Vec<u8>), Grant) {
+    let grant = Grant {
+        kind: permission.perm_type,
+        keys: KeyRange::new(&permission.key, &permission.range_end).into(),
+    };
+    ((permission.key, permission.range_end), grant)
+}
 
 #[derive(Clone, Default)]
 #[cfg_attr(feature = "simulation", derive(Debug, PartialEq))]
@@ -274,8 +291,9 @@ impl AuthStore {
             return Err(AuthError::InvalidManagement);
         }
         let role = self.roles.get_mut(name).ok_or(AuthError::RoleNotFound)?;
-        let range = (permission.key.clone(), permission.range_end.clone());
-        if role.insert(range, permission.perm_type) != Some(permission.perm_type) {
+        let (range, grant) = role_entry(permission.clone());
+        if role.get(&range).is_none_or(|it| it.kind != grant.kind) {
+            role.insert(range, grant);
             self.permissions_changed(&self.users_with(name));
         }
         Ok(())
@@ -331,10 +349,10 @@ impl AuthStore {
             let all = roles
                 .iter()
                 .filter_map(|name| self.roles.get(name.as_str()))
-                .flatten();
+                .flat_map(Role::values);
             let allowed =
-                all.filter(|(_, kind)| [wanted as i32, Type::Readwrite as i32].contains(kind));
-            IntervalSet::new(allowed.map(|((key, end), _)| KeyRange::new(key, end)))
+                all.filter(|it| [wanted as i32, Type::Readwrite as i32].contains(&it.kind));
+            IntervalSet::new(allowed.map(|it| it.keys.clone()))
         };
         Permissions {
             is_root: roles.contains(ROOT),
@@ -359,8 +377,8 @@ pub(crate) fn has_valid_range(permission: &Permission) -> bool {
 }
 
 pub(super) fn permissions(role: &Role) -> Vec<Permission> {
-    let all = role.iter().map(|((key, range_end), kind)| Permission {
-        perm_type: *kind,
+    let all = role.iter().map(|((key, range_end), grant)| Permission {
+        perm_type: grant.kind,
         key: key.clone(),
         range_end: range_end.clone(),
     });

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use metastore_proto::authpb::permission::Type;
 use metastore_proto::authpb::{self, Permission, UserAddOptions};
 
-use super::store::{AuthStore, Role, User, has_valid_range, permissions};
+use super::store::{AuthStore, Role, User, has_valid_range, permissions, role_entry};
 
 /// The contents of etcd's three auth buckets. It does not implement `Debug`, because it holds password hashes.
 #[derive(Clone, Default, PartialEq)]
@@ -86,12 +86,12 @@ fn merge(permissions: Vec<Permission>) -> Role {
             permission.key = vec![0];
         }
         if has_valid_range(&permission) {
-            let kind = role
-                .entry((permission.key, permission.range_end))
-                .or_insert(permission.perm_type);
-            match (Type::try_from(*kind), Type::try_from(permission.perm_type)) {
+            let (range, grant) = role_entry(permission);
+            let added = grant.kind;
+            let kind = &mut role.entry(range).or_insert(grant).kind;
+            match (Type::try_from(*kind), Type::try_from(added)) {
                 (Ok(first), Ok(second)) if first != second => *kind = Type::Readwrite.into(),
-                (Err(_), _) => *kind = permission.perm_type,
+                (Err(_), _) => *kind = added,
                 _ => {}
             }
         }

@@ -305,6 +305,34 @@ async fn users_roles_and_prefix_quotas_cannot_fill_the_memory() {
 }
 
 #[tokio::test]
+async fn users_do_not_copy_the_keys_of_their_permissions() {
+    let server = start_with(0).await;
+    let client = JsonClient::new(&server.client_url());
+    let permission = json!({"permType": "READWRITE", "key": bytes(&"k".repeat(MIB))});
+    client.ok("RoleAdd", json!({"name": "r"})).await;
+    client
+        .ok(
+            "RoleGrantPermission",
+            json!({"name": "r", "perm": permission}),
+        )
+        .await;
+    let before = peak_bytes(&server);
+    for user in (0..50).map(name) {
+        client
+            .ok(
+                "UserAdd",
+                json!({"name": user, "options": {"no_password": true}}),
+            )
+            .await;
+        client
+            .ok("UserGrantRole", json!({"user": user, "role": "r"}))
+            .await;
+    }
+    let growth = peak_bytes(&server).saturating_sub(before);
+    assert!(growth < 25 * MIB, "{} MiB", growth / MIB);
+}
+
+#[tokio::test]
 async fn unfinished_headers_have_a_budget_and_a_deadline() {
     const CONTINUATION: u8 = 9;
     let server = start_with(0).await;
