@@ -260,7 +260,8 @@ impl DataDir {
         }
         let wal = pin(self.wal_dir(), Vec::new())?;
         self.pins = vec![Arc::clone(&snap), Arc::clone(&wal)];
-        // A mount point is emptied instead of replaced. Whatever fills it again brings a lock file of its own.
+        // A mount point is emptied instead of replaced. That is noticed only once it has a new lock file, which
+        // MetaStore creates and `etcdutl` does not.
         if let Some(WalDir { path, .. }) = &self.wal {
             let lock = pin(path.join(WAL_LOCK), vec![path.clone()])?;
             self.pins.push(lock);

@@ -13,6 +13,7 @@ use metastore_core::api::standing::{Answer, Question, Standing};
 use metastore_core::survey::forcer::{self, Forcer};
 use metastore_core::survey::joiner::{Decision, Joiner, Owner};
 use metastore_disk::data_dir::{DataDir, MemberIdentity};
+use metastore_disk::files::{Files, RealFiles};
 use tokio::task::spawn_local;
 use tokio::time::{Instant, sleep};
 
@@ -200,14 +201,10 @@ async fn run_rounds(
 
 /// The checkpoints and the WAL segments, of this server or of etcd.
 fn data_files(data: &DataDir) -> BTreeSet<PathBuf> {
-    let folders = [data.snap_dir(), data.wal_dir()].map(std::fs::read_dir);
-    let paths = folders
-        .into_iter()
-        .flatten()
-        .flatten()
-        .flatten()
-        .map(|it| it.path());
-    paths
+    let folders = [data.snap_dir(), data.wal_dir()];
+    folders
+        .iter()
+        .flat_map(|it| RealFiles.list(it).unwrap_or_default())
         .filter(|it| {
             it.extension()
                 .is_some_and(|it| it == "wal" || it == "checkpoint")

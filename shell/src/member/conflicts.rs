@@ -87,7 +87,7 @@ impl Conflicts {
         let callers = findings.callers.iter().map(|it| Problem {
             is_critical: false,
             what: format!("Another cluster counts {} among its present or former members: {}.", self.name, rival(it)),
-            remedy: "Check that clients do not use both. If it goes back to a member that this cluster had removed, its data are out of date: stop it, and keep this one. If it was forced in order to replace this cluster, stop this one. If this member was restored alone, replace either it or the others. Otherwise take it off that cluster's list.".into(),
+            remedy: "Check that clients do not use both. If the other cluster was started from a member that this cluster had removed, its data are out of date, so stop the other cluster. If the other cluster was forced in order to replace this cluster, stop this cluster. If this member was restored alone, replace either this member or the others. Otherwise take this member off the other cluster's list.".into(),
         });
         let refused = findings.refused_leaders.iter().map(|it| Problem {
             is_critical: true,

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use metastore_core::api::error::RequestError;
 use metastore_core::api::response::MemberInfo;
 use metastore_core::state::published::Published;
 use metastore_disk::data_dir::MemberIdentity;
@@ -87,7 +88,13 @@ fn wait_for_auth(
             Err(error)
                 if !is_enabled() && log_limit.allows("root", tokio::time::Instant::now()) =>
             {
-                tracing::warn!(%error, "this member serves no clients until it has enabled authentication, which needs a quorum");
+                let need = match error {
+                    RequestError::NoSpace(_) => {
+                        "room for the user root; start it without --root-password-env, and delete some users, roles or prefix quotas"
+                    }
+                    _ => "a quorum",
+                };
+                tracing::warn!(%error, "this member serves no clients until it has enabled authentication, which needs {need}");
             }
             Err(_) => {}
         }

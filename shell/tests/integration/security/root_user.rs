@@ -73,6 +73,28 @@ async fn gets_the_password(user: serde_json::Value) {
     assert!(!server.stderr().contains("secret-root"));
 }
 
+#[tokio::test]
+async fn a_member_says_so_if_the_roles_leave_no_room_for_root() {
+    let quota = "--quota-backend-bytes=16000000";
+    let (mut server, client) = start(&[quota]);
+    let mut length = 1 << 20;
+    for number in 0..100 {
+        let role = json!({"name": format!("{number}{}", "r".repeat(length))});
+        if client.call("RoleAdd", role).await.is_err() {
+            length /= 2;
+        }
+    }
+    server.stop();
+    server.set_extra_flags(&[FLAGS, &[quota]].concat());
+    server.set_variable("PASSWORD", "secret-root");
+    server.spawn();
+    eventually("the remedy", async || {
+        let log = server.stderr();
+        log.contains("delete some users").then_some(()).ok_or(log)
+    })
+    .await;
+}
+
 #[test]
 fn a_missing_password_stops_the_start_with_the_hint_of_the_deployment() {
     let hints = r#"--hints={"--root-password-env": "Check the secret.", "other": "No."}"#;
