@@ -1,12 +1,12 @@
-//! Power losses during a conversion, a restore, a replacement, backups and a first start.
+//! Power losses during a rotation of the WAL, a conversion, a restore, a replacement, backups and a first start.
 
 use std::process::Command;
 use std::time::Duration;
 use std::{fs, thread};
 
-use metastore_proto::etcdserverpb::{MemberRemoveRequest, RangeRequest};
+use metastore_proto::etcdserverpb::RangeRequest;
 use metastore_proto::mvccpb::KeyValue;
-use metastore_test_support::cluster::{put, status, status_text};
+use metastore_test_support::cluster::{put, status};
 use metastore_test_support::connection::{Connection, single_threaded_runtime};
 use metastore_test_support::etcd_programs::etcdctl;
 use metastore_test_support::eventually::eventually;
@@ -62,6 +62,45 @@ fn at_every_step(what: &str, steps_min: u64, mut attempt: impl FnMut(&mut Machin
     let steps = (1..).find(|step| attempt(&mut Machine::new(random.next_u64()), *step) == "idle");
     assert!(steps > Some(steps_min), "{steps:?}");
     println!("{} power losses during {what}", steps.unwrap());
+}
+
+/// These steps are so rare that a thousand random power losses may miss them.
+#[test]
+fn no_write_is_lost_while_a_wal_segment_is_added_or_removed() {
+    let mut random = random();
+    for first in ["fsync spare", "rename .*wal$", "remove .*wal$"] {
+        for step in 1..=4 {
+            let mut machine = Machine::new(random.next_u64());
+            machine.server.start();
+            machine.disk.ask(&format!("fail-after {step} {first}"));
+            let write = |number: usize| {
+                load::put(
+                    format!("{number:04}").into(),
+                    format!("{number:020000}").into(),
+                )
+            };
+            let acknowledged = machine.call(async |it| {
+                for number in 0..2000 {
+                    if it.kv.put(write(number)).await.is_err() {
+                        return number;
+                    }
+                }
+                panic!("no step has matched `{first}`");
+            });
+            let failed = machine.lose_power();
+            println!("a power loss {failed}, after {acknowledged} writes");
+            assert_ne!(failed, "idle");
+            machine.server.start();
+            let found = machine.call(all_keys);
+            assert!(found.len() >= acknowledged, "only {} writes", found.len());
+            assert!(
+                found
+                    .iter()
+                    .zip(0..)
+                    .all(|(it, number)| it.value == write(number).value)
+            );
+        }
+    }
 }
 
 #[test]
@@ -163,13 +202,7 @@ fn a_removed_member_never_keeps_its_identity_without_its_log() {
         let known = single_threaded_runtime().block_on(status(&machine.server));
         let id = known.unwrap().header.unwrap().member_id;
         machine.fail_after(step);
-        other.call(async |it| {
-            eventually("the removal", async || {
-                let removed = it.cluster.member_remove(MemberRemoveRequest { id }).await;
-                removed.map_err(status_text)
-            })
-            .await
-        });
+        other.call(async |it| eventually("the removal", async || it.remove_member(id).await).await);
         thread::sleep(Duration::from_secs(3));
         let failed = machine.lose_power();
         let has_log = log().any(|it| it.path().extension() == Some("wal".as_ref()));

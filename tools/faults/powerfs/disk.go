@@ -2,6 +2,7 @@ package main
 
 import (
 	"maps"
+	"regexp"
 	"slices"
 	"strings"
 	"sync"
@@ -20,6 +21,8 @@ type disk struct {
 	// The changes of names that are not durable, oldest first.
 	pending   []change
 	stepsLeft int
+	// If this is set, the count begins with the first step that matches it.
+	firstStep *regexp.Regexp
 	// The step at which the power has failed, if it has.
 	failed       string
 	refusesLinks bool
@@ -50,6 +53,10 @@ func (d *disk) newNode(name string, mode uint32) *node {
 
 // step counts a change of names or an fsync, and returns whether there is power for it.
 func (d *disk) step(what string) bool {
+	if d.firstStep != nil && !d.firstStep.MatchString(what) {
+		return d.failed == ""
+	}
+	d.firstStep = nil
 	if d.stepsLeft--; d.stepsLeft == 0 {
 		d.failed = "during " + what
 	}

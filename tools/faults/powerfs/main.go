@@ -6,6 +6,7 @@
 //
 //	sync            makes everything durable
 //	fail-after N    fails all operations from the Nth step on, or at once for 0; see disk.step
+//	fail-after N R  the same, counted from the first step that matches the regular expression R
 //	refuse-links    refuses hard links until the next cycle
 //	cycle           loses the power and mounts what is left; answers "during" and the failed step, or "idle"
 package main
@@ -17,6 +18,7 @@ import (
 	"log"
 	"math/rand/v2"
 	"os"
+	"regexp"
 	"strconv"
 	"strings"
 	"syscall"
@@ -54,7 +56,9 @@ func main() {
 		case "sync":
 			d.settle(func() bool { return true })
 		case "fail-after":
-			if d.stepsLeft = must(strconv.Atoi(argument)); d.stepsLeft == 0 {
+			count, pattern, _ := strings.Cut(argument, " ")
+			d.firstStep = regexp.MustCompile(pattern)
+			if d.stepsLeft = must(strconv.Atoi(count)); d.stepsLeft == 0 {
 				d.failed = cmp.Or(d.failed, "idle")
 			}
 		case "refuse-links":
