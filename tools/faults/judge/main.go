@@ -33,7 +33,8 @@ import (
 )
 
 const (
-	linearizationTimeout = time.Minute
+	// etcd's own robustness tests allow the same time.
+	linearizationTimeout = 5 * time.Minute
 	// A history with fewer successful operations, or fewer events, proves too little.
 	countMin = 200
 )
