@@ -2,7 +2,7 @@
 name: metastore-one
 services:
   metastore:
-    image: ${METASTORE_IMAGE:-localhost/metastore:0.2.0}
+    image: ${METASTORE_IMAGE:-localhost/metastore:0.3.0}
     user: "65532"
     read_only: true
     restart: unless-stopped

@@ -1,7 +1,7 @@
 # Three members. Start them with: docker compose -f contrib/compose/three.yaml up --wait
 name: metastore-three
 x-member: &member
-  image: ${METASTORE_IMAGE:-localhost/metastore:0.2.0}
+  image: ${METASTORE_IMAGE:-localhost/metastore:0.3.0}
   user: "65532"
   read_only: true
   restart: unless-stopped

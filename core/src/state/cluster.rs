@@ -29,11 +29,11 @@ use crate::api::history::{Fork, Forks, Stamp, Stamps};
 /// |---|---|---|
 /// | 0 | none | keys, leases and members, until the first member has published its version |
 /// | 6 | 0.2 | everything else that this release has in common with 0.2.0 |
-/// | 7 | unreleased | forks record what they leave; an added member is unchecked at first; a learner cannot block a new list |
-/// | 8 | unreleased | the limits from disks and memory are those of a quorum; a member in trouble drops out; limits on compared values and on users and roles |
-/// | 9 | unreleased | the files `identity` and `version` are in the folder `member` |
-/// | 10 | unreleased | memory is charged as it is taken, and tombstones have a reserve of their own |
-/// | 11 | unreleased | backups are compressed, and leave stamps |
+/// | 7 | 0.3 | forks record what they leave; an added member is unchecked at first; a learner cannot block a new list |
+/// | 8 | 0.3 | the limits from disks and memory are those of a quorum; a member in trouble drops out; limits on compared values and on users and roles |
+/// | 9 | 0.3 | the files `identity` and `version` are in the folder `member` |
+/// | 10 | 0.3 | memory is charged as it is taken, and tombstones have a reserve of their own |
+/// | 11 | 0.3 | backups are compressed, and leave stamps |
 pub const VERSION: u32 = 11;
 
 /// The cluster version of the oldest release whose data this release opens, and whose members it works with.

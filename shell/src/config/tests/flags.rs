@@ -254,7 +254,7 @@ fn the_version_comes_in_the_shape_tools_read() {
         ]
     );
     assert_eq!(lines[0], "etcd Version: 3.7.0");
-    assert_eq!(lines[4], "metastore Version: 0.2.0");
+    assert_eq!(lines[4], "metastore Version: 0.3.0");
     if cfg!(all(target_os = "linux", target_arch = "x86_64")) {
         assert_eq!(lines[3], "Go OS/Arch: linux/amd64");
     }
