@@ -227,7 +227,12 @@ fn perform(cluster: &Rc<Cluster>, process: &Rc<Process>, member: &mut Member) ->
             Output::Publish(published) if !cluster.knows_version(process, &published) => {
                 return false;
             }
-            Output::Publish(published) => publish(cluster, process, member, published),
+            Output::Publish(published) => {
+                publish(cluster, process, member, published);
+                if process.published.borrow().has_dropped_out {
+                    cluster.lift_outgrown_limits();
+                }
+            }
             Output::Response { token, result } => respond(cluster, process, token, result),
             Output::Compacted { revision } => cluster.check_compacted(process, member, revision),
             Output::Login { .. } => {}

@@ -87,6 +87,10 @@ pub(super) async fn watch(cluster: Rc<Cluster>, process: Rc<Process>, memory: Me
             .filter(|it| !matches!(it, Trouble::Hangs(_)) || now() >= found.1 + HUNG_AFTER);
         let before = std::mem::replace(&mut reported, noticed);
         if before != noticed {
+            let memory = MemoryShares {
+                quota_bytes: cluster.memory_quota(id),
+                ..memory
+            };
             let ended = before.map(|it| report(&process, memory, it, false));
             let begun = noticed.map(|it| report(&process, memory, it, true));
             ended

@@ -8,9 +8,11 @@ use std::time::Duration;
 use madsim::time::sleep;
 use metastore_checkers::Failure;
 use metastore_core::api::command::MemberAttributes;
+use metastore_core::member::Input;
 use metastore_core::state::cluster::{OLDEST_VERSION, VERSION};
 use metastore_core::state::published::Published;
 
+use super::driver::Call;
 use super::{Cluster, Process};
 use crate::runner::rng::Rng;
 use crate::runner::sometimes::Situation;
@@ -70,6 +72,35 @@ impl Cluster {
             .borrow_mut()
             .insert(id, attributes.clone());
         attributes
+    }
+
+    /// The memory quota that the operator has last given to a member, or 0 for none.
+    pub(super) fn memory_quota(&self, id: u64) -> u64 {
+        let started = self.operator.attributes.borrow();
+        started.get(&id).map_or(0, |it| it.memory_quota_bytes)
+    }
+
+    /// Once the faults are over, lifts the memory limit of each member that has dropped out because the store has outgrown
+    /// the limit that it was started with. Only an operator can end that trouble.
+    pub(crate) fn lift_outgrown_limits(&self) {
+        if self.faults_enabled.get() {
+            return;
+        }
+        let mut started = self.operator.attributes.borrow_mut();
+        let processes = Vec::from_iter(started.keys().filter_map(|id| self.process(*id)));
+        let views = processes.iter().map(|it| it.published.borrow());
+        let newest = views.max_by_key(|it| it.applied);
+        let used = newest.map_or(0, |it| it.usage.memory_bytes);
+        for process in processes {
+            let quota = &mut started.entry(process.id).or_default().memory_quota_bytes;
+            // A member that is out returns only with a twentieth to spare.
+            let is_outgrown = *quota > 0 && used + 1 + *quota / 20 >= *quota;
+            if is_outgrown && process.published.borrow().has_dropped_out {
+                let mut memory = process.contract.borrow().config().memory();
+                (*quota, memory.quota_bytes) = (0, 0);
+                process.inbox.push(Call::Disk(Input::Memory(memory)));
+            }
+        }
     }
 
     /// Checks a view against the releases of the members. Returns `false` if the process is too old for the cluster

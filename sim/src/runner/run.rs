@@ -306,6 +306,7 @@ async fn liveness(cluster: &Rc<Cluster>) -> Result<(), Failure> {
     cluster.faults_enabled.set(false);
     crate::cluster::values::undo_rot(cluster);
     crate::cluster::machine::mend_all(cluster);
+    cluster.lift_outgrown_limits();
     cluster.network.borrow_mut().stop_losses();
     // The tasks of the scheduled faults notice.
     sleep(Duration::from_millis(100)).await;

@@ -55,7 +55,13 @@ impl AttributePublisher {
         if published == Some(own) {
             return None;
         }
-        Some(own.at_version(state.cluster().version)).filter(|it| published != Some(it))
+        let mut known = own.at_version(state.cluster().version);
+        // Until this member has caught up, the cluster version may be higher than it knows. The room on its disk would
+        // then become a limit for all members, and it could not take that back after dropping out.
+        if !self.has_applied {
+            known.backend_quota_bytes = own.backend_quota_bytes;
+        }
+        Some(known).filter(|it| published != Some(it))
     }
 
     /// Handles the result of the proposal, and schedules a retry if it failed.

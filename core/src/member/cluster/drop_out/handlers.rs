@@ -128,7 +128,10 @@ impl Member {
     }
 
     pub(in crate::member) fn send_notice(&mut self, leader: u64) {
-        if let Some(notice) = self.notice().filter(|_| has_quorum_rule(&self.cx)) {
+        // A new member may drop out before it has applied the cluster version. The outlook then proves that version, and
+        // only a notice brings the next one.
+        let is_understood = || has_quorum_rule(&self.cx) || self.cluster.drop_out.outlook.is_some();
+        if let Some(notice) = self.notice().filter(|_| is_understood()) {
             self.cx.send(leader, 0, Forwarded::Notice(notice));
         }
     }

@@ -190,6 +190,60 @@ async fn a_learner_that_has_dropped_out_is_not_promoted() {
     .await;
 }
 
+/// A cluster of one, and a second member that has dropped out before its first snapshot.
+async fn add_member_without_room(is_learner: bool) -> Cluster {
+    let mut cluster = Cluster::of(2, &["--snapshot-count=10", "--snapshot-catchup-entries=10"]);
+    let list = cluster.initial_cluster();
+    let [first, added] = &mut cluster.members[..] else {
+        unreachable!("there are two")
+    };
+    first.set_cluster(&format!("{}={}", first.name(), first.peer_url()), "new");
+    first.start();
+    put_large(first, 0..60).await.unwrap();
+    let mut connection = first.connect().await;
+    connection
+        .add_member(&added.peer_url(), is_learner)
+        .await
+        .unwrap();
+    added.set_cluster(&list, "existing");
+    mount_disk(added, 48);
+    added.spawn();
+    eventually("the new member drops out", async || {
+        let log = added.stderr();
+        log.contains("has dropped out").then_some(()).ok_or(log)
+    })
+    .await;
+    cluster
+}
+
+#[tokio::test]
+async fn a_new_voter_without_room_for_the_store_does_not_stop_the_puts() {
+    let cluster = add_member_without_room(false).await;
+    for _ in 0..20 {
+        put_large(&cluster.members[0], 0..1).await.unwrap();
+        sleep(Duration::from_millis(100)).await;
+    }
+}
+
+#[tokio::test]
+async fn a_new_member_without_room_learns_from_the_next_leader_that_the_store_has_shrunk() {
+    let mut cluster = add_member_without_room(true).await;
+    let [first, added] = &mut cluster.members[..] else {
+        unreachable!("there are two")
+    };
+    // A new leader sends no snapshot, and so no outlook of its own accord, until it has found the end of the member's log.
+    first.kill();
+    first.set_extra_flags(&[]);
+    first.start();
+    empty_store(first).await;
+    put(first, "later", "v").await.unwrap();
+    added.wait_until_ready();
+    eventually("the new member catches up", async || {
+        get(added, "later", true).await?.ok_or(added.stderr())
+    })
+    .await;
+}
+
 #[tokio::test]
 async fn a_member_follows_a_memory_limit_that_changes_under_it() {
     let mut cluster = Cluster::of(3, &[]);
