@@ -61,7 +61,9 @@ pub(super) fn is_well_formed(extension: &X509Extension<'_>) -> bool {
                 && names.general_names.iter().all(is_well_formed_name)
         }
         (_, ParsedExtension::NameConstraints(constraints)) => {
-            der::is_strict(value) && name_constraints::are_well_formed(constraints)
+            all(is_subtree_list)
+                && der::is_strict(value)
+                && name_constraints::are_well_formed(constraints)
         }
         (Some(NAMES | NAME_CONSTRAINTS), _) => false,
         _ if extension.oid == OID_PKIX_AUTHORITY_INFO_ACCESS => {
@@ -122,6 +124,12 @@ pub(super) fn for_validation<'a>(
 /// The fields of an element that is a sequence.
 fn fields<'a>(element: &Element<'a>) -> Option<Vec<Element<'a>>> {
     der::elements(element.1).filter(|_| element.0 == SEQUENCE)
+}
+
+/// Whether these are permitted or excluded subtrees. x509-parser does not check the class of their tags.
+fn is_subtree_list((tag, subtrees): &Element<'_>) -> bool {
+    [FIRST_FIELD, FIRST_FIELD + 1].contains(tag)
+        && der::elements(subtrees).is_some_and(|all| all.iter().all(|it| it.0 == SEQUENCE))
 }
 
 /// The object identifiers of the policies.

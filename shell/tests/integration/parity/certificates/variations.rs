@@ -91,6 +91,7 @@ const UNPARSABLE: &[Change<Certificate>] = &[
     ("URI with a final dot", |it| it.set(NAMES, false, &sequence(&[&der(URI, b"spiffe://a./b")]))),
     ("no name constraints in their extension", |it| it.set(NAME_CONSTRAINTS, false, b"\x30\x00")),
     ("constraint with a final dot", |it| constrain(it, false, 0xa1, &der(HOST, b"other.example."))),
+    ("subtree that is no sequence", |it| it.set(NAME_CONSTRAINTS, false, &sequence(&[&der(0xa1, &der(0xb0, &der(HOST, b"other.example")))]))),
     ("constraint with a broken mask", |it| constrain(it, false, 0xa1, &der(ADDRESS, &[10, 0, 0, 0, 255, 0, 255, 0]))),
 ];
 
