@@ -13,19 +13,20 @@ use openraft::raft::{
     AppendResult, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse, VoteRequest,
     VoteResponse,
 };
-use openraft::{AnyError, RaftNetworkFactory, RaftNetworkV2};
+use openraft::{AnyError, AsyncRuntime, RaftNetworkFactory, RaftNetworkV2};
 use serde::{Deserialize, Serialize};
 
 use super::append_stream::{self, AppendStream};
 use super::heartbeats::Heartbeats;
-use super::layout;
 use super::openraft_config::INSTALL_TIMEOUT_MS;
 use super::outbox::SharedOutbox;
 use super::retention::{self, SharedLogRetention};
 use super::rpc::Call;
+use super::runtime::Stepped;
 use super::snapshot_send::{self, Chunk};
 use super::state_machine::{SnapshotData, StateDigest};
 use super::types::{self, Append, AppendResponse, Peer, Snapshot, TypeConfig, Vote};
+use super::{layout, metrics};
 use crate::config::{MemberConfig, MemberLimits};
 use crate::mvcc::Record;
 
@@ -111,17 +112,29 @@ impl Network {
         }
     }
 
-    /// Sends a snapshot that a follower has asked for, unless it is receiving one already.
-    pub(crate) async fn send_snapshot(mut self, target: u64, vote: Vote, snapshot: Snapshot) {
+    /// Sends a snapshot that a follower has asked for, unless it is receiving one already. Like a transfer of
+    /// openraft's own, it ends with the leadership of `vote`, or when the follower is removed.
+    pub(crate) async fn send_snapshot(
+        mut self,
+        raft: types::Raft,
+        target: u64,
+        vote: Vote,
+        snapshot: Snapshot,
+    ) {
         if !self.retention.borrow().receivers().contains(&target) {
             let mut client = self.new_client(target, &Peer::default()).await;
             let option = RPCOption::new(Duration::from_millis(INSTALL_TIMEOUT_MS));
+            let pause = self.timeout;
+            let closed = async move {
+                while metrics::vote(&raft) == vote
+                    && metrics::replicated_to(&raft).is_some_and(|it| it.contains(&target))
+                {
+                    Stepped::sleep(pause).await;
+                }
+                ReplicationClosed::new("the receiver is no longer a follower of this member")
+            };
             // The follower asks again if it still needs one.
-            drop(
-                client
-                    .full_snapshot(vote, snapshot, std::future::pending(), option)
-                    .await,
-            );
+            drop(client.full_snapshot(vote, snapshot, closed, option).await);
         }
     }
 }

@@ -329,8 +329,12 @@ impl CorruptionCheck {
         let checked = checked_voters(cx);
         let others = self.hashes_of(&checked);
         match result(&own, checked.contains(&cx.id), checked.len(), &others) {
-            // One copy cannot outvote a voter, which may have acknowledged writes.
-            CheckResult::Corrupt(index) if checked.len() == 1 && voters.contains(&cx.id) => {
+            // One copy cannot outvote a voter, which may have acknowledged writes. It outvotes a learner only if it leads,
+            // because that learner's replacement would otherwise copy the same leader again.
+            CheckResult::Corrupt(index)
+                if checked.len() == 1
+                    && (voters.contains(&cx.id) || cx.leader() != Some(checked[0])) =>
+            {
                 CheckResult::Disputed(index)
             }
             // An unchecked leader decides nothing, but its followers must not serve other data beside it.

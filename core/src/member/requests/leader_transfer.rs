@@ -15,6 +15,7 @@ use crate::member::Member;
 use crate::member::cluster::drop_out::quorum::notice_of;
 use crate::member::context::Context;
 use crate::member::kept::Kept;
+use crate::raft::metrics::Progress;
 
 /// The state of leader transfers.
 #[derive(Default)]
@@ -133,9 +134,11 @@ impl LeaderTransfer {
     }
 }
 
-/// The other active voter with the longest log, if possible without trouble. Among equals, the one with the lowest id.
+/// The other active voter with the longest log, if possible without trouble. Among equals, one that has answered a
+/// recent heartbeat comes first, because a member that has just stopped is still active. Then the lowest id decides.
 fn most_up_to_date(cx: &Context) -> Option<u64> {
     let followers = cx.followers();
+    let recent = Progress::of(&cx.raft, cx.now, cx.config.heartbeat * 2).active;
     let others = cx.raft.voter_ids().filter(|id| *id != cx.id);
     others
         .filter(|id| followers.active.contains(id) && stays_voter(cx, *id))
@@ -143,6 +146,7 @@ fn most_up_to_date(cx: &Context) -> Option<u64> {
             Some((
                 notice_of(cx, id).is_none(),
                 *followers.matched.get(&id)?,
+                recent.contains(&id),
                 Reverse(id),
             ))
         })

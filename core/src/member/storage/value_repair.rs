@@ -98,11 +98,12 @@ impl ValueRepair {
     pub(crate) fn send_snapshot(&self, cx: &Context, to: u64) {
         if cx.is_leader() && metrics::leads(&cx.raft) {
             let snapshot = cx.state_machine.borrow().snapshot();
-            cx.spawn(
-                self.network
-                    .clone()
-                    .send_snapshot(to, metrics::vote(&cx.raft), snapshot),
-            );
+            cx.spawn(self.network.clone().send_snapshot(
+                cx.raft.clone(),
+                to,
+                metrics::vote(&cx.raft),
+                snapshot,
+            ));
         }
     }
 

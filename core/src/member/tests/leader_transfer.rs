@@ -51,6 +51,20 @@ fn a_stopping_leader_transfers_leadership_to_an_active_member() {
     assert_eq!(alone.leader(), Some(1));
 }
 
+/// etcd's `TestGracefulShutdown` (3.7.4) stops one leader after another at this interval.
+#[test]
+fn a_stopping_leader_passes_over_a_member_that_has_just_stopped() {
+    for index in 0..2 {
+        let (mut cluster, leader, other) = three();
+        let followers = [other, 6 - leader - other];
+        cluster.cut_off = vec![followers[index]];
+        cluster.pass(Duration::from_millis(500));
+        cluster.handle(leader, client::step_down(1));
+        cluster.pass(Duration::from_millis(300));
+        assert_eq!(cluster.leader(), Some(followers[1 - index]));
+    }
+}
+
 #[test]
 fn a_transfer_to_a_member_that_cannot_lead_is_rejected() {
     let (mut cluster, leader, other) = three();
