@@ -20,6 +20,10 @@ const WORKERS: usize = 3;
 /// Every test uses the same ports, so it gets its own network. Its own process namespace ends the servers that it leaves.
 const ISOLATED: &str = "--map-root-user --net --pid --fork --kill-child --mount-proc sh -ec";
 
+/// These tests do not wait for the process that they have stopped. On a busy machine, the suite's check for its own leaked
+/// goroutines then fails after they have passed, with etcd 3.7.5 as the server too.
+const END_EARLY: [&str; 2] = ["TestEtcdUnixPeers", "TestGrpcproxyAndCommonName"];
+
 pub(super) fn run(place: &Place) -> Result<Vec<Ended>, Failure> {
     let tree = prepare(place)?;
     let mut tests = Vec::new();
@@ -91,10 +95,11 @@ fn run_test(place: &Place, tree: &Path, package: &str, name: &str) -> Ended {
         ))
         .inside(tree.join("tests"))
         .run_into(&log);
-    let says_so =
-        fs::read_to_string(&log).is_ok_and(|it| it.contains(&format!("--- PASS: {name} (")));
+    let output = fs::read_to_string(&log).unwrap_or_default();
+    let says_so = output.contains(&format!("--- PASS: {name} ("));
+    let is_early = END_EARLY.contains(&name) && output.contains("PASS\nUnexpected goroutines");
     Ended {
         name: format!("{package}/{name}"),
-        passed: outcome.is_ok() && says_so,
+        passed: says_so && (outcome.is_ok() || is_early),
     }
 }
