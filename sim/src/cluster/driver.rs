@@ -227,12 +227,7 @@ fn perform(cluster: &Rc<Cluster>, process: &Rc<Process>, member: &mut Member) ->
             Output::Publish(published) if !cluster.knows_version(process, &published) => {
                 return false;
             }
-            Output::Publish(published) => {
-                publish(cluster, process, member, published);
-                if process.published.borrow().has_dropped_out {
-                    cluster.lift_outgrown_limits();
-                }
-            }
+            Output::Publish(published) => publish(cluster, process, member, published),
             Output::Response { token, result } => respond(cluster, process, token, result),
             Output::Compacted { revision } => cluster.check_compacted(process, member, revision),
             Output::Login { .. } => {}
@@ -385,6 +380,9 @@ fn publish(cluster: &Cluster, process: &Process, member: &Member, published: Arc
         member.validate();
     }
     process.published.show(published);
+    if process.published.borrow().has_dropped_out {
+        cluster.lift_outgrown_limits();
+    }
 }
 
 /// Shows the checkers what a member knows of the membership, if that has changed.
