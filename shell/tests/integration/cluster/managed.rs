@@ -35,7 +35,7 @@ pub(super) fn status(member: &ServerProcess, flags: &str) -> (bool, Value) {
     )
 }
 
-pub(super) async fn logs(member: &ServerProcess, text: &str) {
+pub(crate) async fn logs(member: &ServerProcess, text: &str) {
     eventually(text, async || {
         member
             .stderr()

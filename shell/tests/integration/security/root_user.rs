@@ -10,6 +10,7 @@ use metastore_test_support::server_process::ServerProcess;
 use serde_json::json;
 
 use super::NO_USER;
+use crate::cluster::managed::logs;
 
 const FLAGS: &[&str] = &["--root-password-env=PASSWORD", "--bcrypt-cost=4"];
 
@@ -21,13 +22,7 @@ async fn no_client_is_served_before_auth_is_enabled_and_a_later_password_stays()
     }
     // Without the flag, a member that has no quorum serves after five seconds.
     cluster.members[0].spawn();
-    eventually("the member waits", async || {
-        let log = cluster.members[0].stderr();
-        log.contains("serves no clients until")
-            .then_some(())
-            .ok_or(log)
-    })
-    .await;
+    logs(&cluster.members[0], "serves no clients until").await;
     cluster.members[1].spawn();
     let first = &cluster.members[0];
     while TcpStream::connect(first.client_address()).is_err() {
@@ -88,11 +83,7 @@ async fn a_member_says_so_if_the_roles_leave_no_room_for_root() {
     server.set_extra_flags(&[FLAGS, &[quota]].concat());
     server.set_variable("PASSWORD", "secret-root");
     server.spawn();
-    eventually("the remedy", async || {
-        let log = server.stderr();
-        log.contains("delete some users").then_some(()).ok_or(log)
-    })
-    .await;
+    logs(&server, "delete some users").await;
 }
 
 #[test]

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use metastore_test_support::json_client::bytes;
 
 use super::*;
+use crate::cluster::managed::logs;
 
 /// Gives a member a data disk of its own, which lasts as long as its process.
 fn mount_disk(member: &mut ServerProcess, mib: usize) {
@@ -208,11 +209,7 @@ async fn add_member_without_room(is_learner: bool) -> Cluster {
     added.set_cluster(&list, "existing");
     mount_disk(added, 48);
     added.spawn();
-    eventually("the new member drops out", async || {
-        let log = added.stderr();
-        log.contains("has dropped out").then_some(()).ok_or(log)
-    })
-    .await;
+    logs(added, "has dropped out").await;
     cluster
 }
 
