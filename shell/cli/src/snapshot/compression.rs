@@ -56,8 +56,10 @@ pub(super) fn unpack(file: File, folder: &Path) -> Result<File> {
     Ok(unpacked)
 }
 
+/// A database begins with the id of page 0. Its magic number alone proves nothing, because compressed data can have it at
+/// the same offset: zstd does that to a short file whose values it cannot compress.
 fn is_database(head: &[u8; HEAD_BYTES]) -> bool {
-    head[MAGIC_AT..] == MAGIC
+    head.starts_with(&0_u64.to_le_bytes()) && head[MAGIC_AT..] == MAGIC
 }
 
 fn copy(mut from: impl Read, out: &mut Scratch) -> Result<()> {

@@ -1,7 +1,9 @@
 //! Compressed, encrypted and authenticated backups.
 
 use age::secrecy::ExposeSecret;
+use metastore_proto::etcdserverpb::PutRequest;
 use metastore_server::tooling::backup_names as names;
+use metastore_test_support::random::Random;
 
 use super::*;
 
@@ -63,6 +65,35 @@ async fn backups_are_compressed_unless_that_is_turned_off_and_an_idle_member_wri
         tokio::time::sleep(Duration::from_millis(500)).await;
         assert_eq!(files(&folder, "*").await, all);
     }
+}
+
+/// Secrets and tokens are such values. They change the layout of a zstd frame from its first bytes on.
+#[tokio::test]
+async fn backups_of_values_that_cannot_be_compressed_are_restored() {
+    let folder = Folder::new();
+    let mut server = member(&folder, &[CHANGES]);
+    server.start();
+    let (mut connection, mut random) = (server.connect().await, Random::seeded(1));
+    for length in [30, 300, 1000, 3000, 10_000, 70_000, 300_000] {
+        let value = Vec::from_iter((0..length).map(|_| random.next_u64().to_le_bytes()[0]));
+        let request = PutRequest {
+            key: length.to_string().into(),
+            value,
+            ..PutRequest::default()
+        };
+        connection.kv.put(request).await.unwrap();
+        let list = folder.command(&program_under_test(), "snapshot list b");
+        wait_for_backup(list, &server).await;
+        let (url, name) = (server.client_url(), format!("{length}.zst"));
+        let save = format!("snapshot save {name} --compression zstd --endpoints {url}");
+        folder.metastore(&save).await;
+        folder.metastore(&format!("snapshot status {name}")).await;
+    }
+    folder.metastore("snapshot list b --verify").await;
+    assert_eq!(
+        hash(&folder.restored("b").await, 0).await,
+        hash(&server, 0).await
+    );
 }
 
 #[tokio::test]
