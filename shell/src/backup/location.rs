@@ -120,11 +120,23 @@ impl Location {
 
     /// All files, with their sizes.
     async fn paths(&self) -> Result<Vec<(String, u64)>> {
-        let paths = self
-            .store
-            .list(None)
-            .map_ok(|it| (it.location.to_string(), it.size));
-        paths.try_collect().await.map_err(flatten)
+        let (mut files, folders) = match self.storage {
+            Storage::Bucket(_) => (Vec::new(), vec![None]),
+            // The directory may be the root of a volume, whose `lost+found` only root can read.
+            Storage::Directory(_) => {
+                let top = self.store.list_with_delimiter(None).await;
+                let top = top.map_err(flatten)?;
+                let folders = top.common_prefixes.into_iter();
+                let own = folders.filter(|it| it.as_ref() != "lost+found");
+                (top.objects, own.map(Some).collect())
+            }
+        };
+        for folder in folders {
+            let listed = self.store.list(folder.as_ref()).try_collect::<Vec<_>>();
+            files.extend(listed.await.map_err(flatten)?);
+        }
+        let paths = files.iter().map(|it| (it.location.to_string(), it.size));
+        Ok(paths.collect())
     }
 
     /// Lists the objects directly inside a folder.
@@ -339,6 +351,19 @@ fn path(folder: &str, object: &Object) -> Result<Path> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn only_lost_and_found_may_be_unreadable() {
+        for (name, is_listed) in [("lost+found", true), ("cluster", false)] {
+            let folder = tempfile::tempdir().unwrap();
+            let inner = folder.path().join(name);
+            fs::create_dir(&inner).unwrap();
+            // Unlike a lack of permission, this also stops a listing by root.
+            std::os::unix::fs::symlink(&inner, inner.join("loop")).unwrap();
+            let location = Location::open(folder.path().to_str().unwrap()).unwrap();
+            assert_eq!(location.folders().await.is_ok(), is_listed, "{name}");
+        }
+    }
 
     #[tokio::test]
     async fn neither_an_interrupted_backup_nor_one_with_a_wrong_hash_stays() {
