@@ -61,7 +61,7 @@ pub use metastore_core::survey::joiner::Owner;
 use metastore_disk::data_dir::MemberIdentity;
 use metastore_disk::data_dir::{DataDir, DataDirError};
 use metastore_disk::files::{PinnedPath, RealFiles};
-use metastore_disk::recovery::{OpenedData, RecoveryError};
+use metastore_disk::recovery::{self, OpenedData, RecoveryError};
 use metastore_disk::store::StoreFiles;
 use metastore_disk::wal_reader::WalReader;
 use tokio::sync::watch;
@@ -397,6 +397,7 @@ fn prepare(
     if let Some(path) = &config.wal_dir {
         dir.set_wal_dir(path)?;
     }
+    recovery::check_release(dir)?;
     let pins = dir.pin()?;
     let identity = data::join_if_needed(config, dir, retired, &dialer)?;
     let (bootstrap, opened) = data::open(config, (dir, identity), memory, limits, &dialer)?;

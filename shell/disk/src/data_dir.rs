@@ -25,6 +25,7 @@ pub mod yielded;
 ///
 /// ```text
 /// <data-dir>/LOCK           locked while a process uses the directory
+///            member/LOCK    the same, for a folder `member` whose files are shared with another one
 ///            member/version the layout version, as a decimal number
 ///            member/identity the member that owns the directory; it is written last, once all other files are
 ///                           durable, so data without this file belongs to no member
@@ -48,7 +49,7 @@ pub struct DataDir<F = RealFiles> {
     /// The directory of the WAL, if it is a separate one.
     wal: Option<WalDir>,
     pins: Vec<Arc<PinnedPath>>,
-    _lock: Lock,
+    locks: Vec<Lock>,
 }
 
 /// A separate directory for the WAL.
@@ -118,7 +119,8 @@ pub enum DataDirError {
     },
     /// Another process uses it.
     #[error(
-        "data directory {path}: another process is using it; stop that process, or give another path with --data-dir"
+        "data directory {path}: another process is using it; stop that process, or give another path with --data-dir. If \
+         this is a copy that was made with hard links, make a real copy instead, because both would write to one WAL"
     )]
     Locked {
         /// The path.
@@ -246,7 +248,7 @@ impl DataDir {
     }
 
     /// Pins the directories of the checkpoints and of the WAL for as long as this is open, and returns them in that order.
-    /// It fails if another process has pinned the first.
+    /// It fails if another process uses the folder `member`.
     pub fn pin(&mut self) -> Result<[Arc<PinnedPath>; 2], DataDirError> {
         let pin = |path: PathBuf, parents| {
             PinnedPath::new(path.clone(), parents).map_err(|error| failed("open", &path, error))
@@ -258,6 +260,9 @@ impl DataDir {
             let path = self.root.clone();
             return Err(DataDirError::Locked { path });
         }
+        // A copy of `member` that was made with hard links has directories of its own, but shares all files.
+        self.locks
+            .push(lock(&RealFiles, &self.root.join(MEMBER_DIR))?);
         let wal = pin(self.wal_dir(), Vec::new())?;
         self.pins = vec![Arc::clone(&snap), Arc::clone(&wal)];
         // A mount point is emptied instead of replaced. That is noticed only once it has a new lock file, which
@@ -339,7 +344,7 @@ impl<F: Files> DataDir<F> {
             identity,
             wal: None,
             pins: Vec::new(),
-            _lock: lock,
+            locks: vec![lock],
         })
     }
 

@@ -68,7 +68,6 @@ pub(super) fn open(
     limits: ConnectionLimits,
     dialer: &Dialer,
 ) -> Result<(Bootstrap, OpenedData<RealFiles>), StartError> {
-    recovery::check_release(data)?;
     let (fresh, has_data) = (identity.is_none(), data.identity().is_some());
     let discover = || discovery::resolve(config).map_err(bootstrap_error);
     let discovered = fresh.then(discover).transpose()?;

@@ -207,3 +207,19 @@ fn a_second_process_is_refused_even_without_the_lock_file_of_the_first() {
         assert!(log.contains("another process"), "{log}");
     }
 }
+
+/// etcd 3.7.5 locks its WAL files, so such a copy waits there, and leaves the original alone.
+#[test]
+fn a_copy_with_hard_links_is_refused_while_its_original_runs() {
+    let [mut original, mut copy] = [(); 2].map(|()| ServerProcess::metastore(&[]));
+    original.start();
+    fs::create_dir_all(copy.data_dir()).unwrap();
+    original.signal(libc::SIGSTOP);
+    let folders = [original.data_dir().join("member"), copy.data_dir()];
+    let linked = run_to_exit(Command::new("cp").arg("-al").args(folders));
+    assert!(linked.status.success(), "{linked:?}");
+    original.signal(libc::SIGCONT);
+    copy.set_extra_flags(&["--force-new-cluster"]);
+    let log = copy.run_to_error().stderr;
+    assert!(log.contains("hard links"), "{log}");
+}
