@@ -32,16 +32,23 @@ pub(crate) struct Interval {
     end: Option<Arc<[u8]>>,
 }
 
-impl From<KeyRange<'_>> for Interval {
-    fn from(range: KeyRange<'_>) -> Self {
+impl Interval {
+    /// The interval of these fields of a request. Only the end of a single key takes new memory.
+    pub(crate) fn sharing(key: &Arc<[u8]>, range_end: &Arc<[u8]>) -> Self {
         Self {
-            start: range.start().into(),
-            end: match range {
+            start: Arc::clone(key),
+            end: match KeyRange::new(key, range_end) {
                 KeyRange::One(key) => Some([key, &[0]].concat().into()),
-                KeyRange::Between(_, end) => Some(end.into()),
+                KeyRange::Between(..) => Some(Arc::clone(range_end)),
                 KeyRange::From(_) => None,
             },
         }
+    }
+}
+
+impl From<KeyRange<'_>> for Interval {
+    fn from(range: KeyRange<'_>) -> Self {
+        Self::sharing(&range.start().into(), &range.end().into())
     }
 }
 

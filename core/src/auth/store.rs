@@ -10,7 +10,6 @@ use metastore_proto::authpb::permission::Type;
 use super::interval_set::{Interval, IntervalSet};
 use crate::api::auth::{AuthChange, UserPassword};
 use crate::api::error::AuthError;
-use crate::api::key::KeyRange;
 
 /// The name of the role that has all permissions, and of the user who must have that role while auth is enabled.
 pub const ROOT: &str = "root";
@@ -28,7 +27,9 @@ pub struct AuthStore {
 }
 
 /// The permissions of a role, by `key` and `range_end`.
-pub(super) type Role = OrdMap<(Vec<u8>, Vec<u8>), Grant>;
+pub(super) type Role = OrdMap<RoleKey, Grant>;
+
+type RoleKey = (Arc<[u8]>, Arc<[u8]>);
 
 #[derive(Clone)]
 #[cfg_attr(feature = "simulation", derive(Debug, PartialEq))]
@@ -39,12 +40,13 @@ pub(super) struct Grant {
 }
 
 /// The entry of a [`Role`] for this permission.
-pub(super) fn role_entry(permission: Permission) -> ((Vec<u8>, Vec<u8>), Grant) {
+pub(super) fn role_entry(permission: Permission) -> (RoleKey, Grant) {
+    let (key, range_end) = (permission.key.into(), permission.range_end.into());
     let grant = Grant {
         kind: permission.perm_type,
-        keys: KeyRange::new(&permission.key, &permission.range_end).into(),
+        keys: Interval::sharing(&key, &range_end),
     };
-    ((permission.key, permission.range_end), grant)
+    ((key, range_end), grant)
 }
 
 #[derive(Clone, Default)]
@@ -188,7 +190,7 @@ impl AuthStore {
             }
             AuthChange::RoleRevokePermission(revoke) => self.revoke_permission(
                 &revoke.role,
-                &(revoke.key.clone(), revoke.range_end.clone()),
+                &(revoke.key[..].into(), revoke.range_end[..].into()),
             ),
         }
     }
@@ -299,11 +301,7 @@ impl AuthStore {
         Ok(())
     }
 
-    fn revoke_permission(
-        &mut self,
-        name: &str,
-        range: &(Vec<u8>, Vec<u8>),
-    ) -> Result<(), AuthError> {
+    fn revoke_permission(&mut self, name: &str, range: &RoleKey) -> Result<(), AuthError> {
         let role = self.roles.get_mut(name).ok_or(AuthError::RoleNotFound)?;
         role.remove(range).ok_or(AuthError::PermissionNotGranted)?;
         self.permissions_changed(&self.users_with(name));
@@ -379,8 +377,8 @@ pub(crate) fn has_valid_range(permission: &Permission) -> bool {
 pub(super) fn permissions(role: &Role) -> Vec<Permission> {
     let all = role.iter().map(|((key, range_end), grant)| Permission {
         perm_type: grant.kind,
-        key: key.clone(),
-        range_end: range_end.clone(),
+        key: key.to_vec(),
+        range_end: range_end.to_vec(),
     });
     all.collect()
 }
