@@ -429,3 +429,33 @@ fn outvote_while_one_lags(pick: impl Fn(u64, u64) -> u64) {
             .is_confirmed()
     );
 }
+
+/// A self-managed member that is confirmed as corrupt is replaced, and its replacement would copy the same leader.
+#[test]
+fn the_only_checked_voter_outvotes_a_learner_only_if_it_leads() {
+    for is_leader_checked in [false, true] {
+        let mut cluster = Cluster::new(2);
+        cluster.pass(Duration::from_secs(5));
+        (1..=2).for_each(|id| cluster.publish(id, id));
+        cluster.pass(Duration::from_secs(6));
+        cluster.add(3, 3, true);
+        cluster.join(3);
+        cluster.pass(Duration::from_secs(3));
+        let leader = cluster.leader().expect("a leader");
+        let unchecked = if is_leader_checked {
+            3 - leader
+        } else {
+            leader
+        };
+        for id in 1..=3 {
+            cluster.damage(id, |it| {
+                it.cluster.unchecked = vec![unchecked];
+                it.cluster.history_id = u64::from(id == unchecked || id == 3);
+            });
+        }
+        cluster.write_in_batches(leader, 1_000..1_010);
+        cluster.pass(Duration::from_secs(30));
+        let check = &cluster.members[&3].cluster.corruption_check;
+        assert_eq!(check.is_confirmed(), is_leader_checked);
+    }
+}

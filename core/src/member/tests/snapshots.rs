@@ -1,6 +1,7 @@
 //! Members that lag far behind are sent the state, in chunks.
 
 use super::*;
+use crate::api::membership::MembershipChange;
 use crate::raft::snapshot_send::CHUNKS_MAX;
 
 impl Cluster {
@@ -305,4 +306,29 @@ fn a_member_that_writes_a_snapshot_to_its_disk_goes_on_voting() {
     cluster.start(behind, 3, 1);
     cluster.pass(Duration::from_secs(4));
     cluster.assert_equal(behind, next);
+}
+
+#[test]
+fn a_requested_snapshot_ends_when_its_receiver_is_removed() {
+    let mut cluster = Cluster::new(3);
+    cluster.pass(Duration::from_secs(5));
+    (1..=3).for_each(|id| cluster.publish(id, id));
+    cluster.pass(Duration::from_secs(6));
+    let leader = cluster.leader().expect("a leader");
+    let receiver = leader % 3 + 1;
+    // A sender waits for the answer to its last chunk for as long as an installation may take.
+    cluster.lost_snapshot_replies = usize::MAX;
+    let sender = &cluster.members[&leader];
+    let repair = &sender.storage.value_repair;
+    repair.send_snapshot(&sender.cx, receiver);
+    cluster.pass(Duration::from_secs(10));
+    let keeps_log = |cluster: &Cluster| {
+        let compaction = &cluster.members[&leader].storage.log_compaction;
+        compaction.retained_for().contains(&receiver)
+    };
+    assert!(keeps_log(&cluster));
+    cluster.change(leader, 9, MembershipChange::Remove { id: receiver });
+    cluster.pass(Duration::from_secs(20));
+    assert!(cluster.membership_answers[&9].is_ok());
+    assert!(!keeps_log(&cluster));
 }
