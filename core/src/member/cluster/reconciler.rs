@@ -8,6 +8,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use super::drop_out::quorum::{is_sound, notice_of};
 use super::member_discovery::{is_removed, left_member};
 use crate::api::join::{
     ClusterDescription, Intent, JoinRequest, JoinResponse, MemberList, Obstacle, Verdict,
@@ -123,8 +124,10 @@ impl Reconciler {
             Obstacle::FormerSelfIsActive,
         )?;
         let is_awaited = |(other, until): &(String, Duration)| other != name && *until > cx.now;
+        // A learner in trouble is not promoted, so the others could wait for it for ever.
+        let is_catching_up = |id| active.contains(&id) && notice_of(cx, id).is_none();
         let is_busy = self.joining.as_ref().is_some_and(is_awaited)
-            || joining_learners(cx).any(|it| active.contains(&it.id));
+            || joining_learners(cx).any(|it| is_catching_up(it.id));
         require(!is_busy, Obstacle::OtherIsJoining)?;
         Ok(former.map_or(Verdict::MayAdd, |it| Verdict::MayReplace(it.id)))
     }
@@ -164,10 +167,11 @@ fn unlisted_member(cx: &Context) -> Option<u64> {
     // The state counts only the members that have started, which after a restore may be a single one.
     let agreeing = voters().filter(|it| has_desired_list(cx, it));
     let is_agreed = 2 * agreeing.count() > voters().count();
-    // A voter that works is given up only when all listed members work, so the quorum never depends on it. They
-    // must also have been checked, or it could be the last good copy.
+    // A voter that works is given up only when all listed members vote and are sound, so the quorum never depends on it.
+    // They must also have been checked, or it could be the last good copy.
     let working = voters()
-        .filter(|it| active.contains(&it.id) && !cx.published.cluster.unchecked.contains(&it.id))
+        .filter(|it| cx.raft.voter_ids().any(|id| id == it.id))
+        .filter(|it| is_sound(cx, it.id) && !cx.published.cluster.unchecked.contains(&it.id))
         .filter_map(|it| list.name_of(it));
     let is_spare = next.is_learner
         || !active.contains(&next.id)

@@ -16,7 +16,7 @@ use super::membership_rules::{self, ClusterStatus, Rules};
 use crate::api::error::{MembershipError, RequestError};
 use crate::api::membership::MembershipChange;
 use crate::api::response::{ClientResponse, MemberInfo};
-use crate::member::cluster::drop_out::quorum::notice_of;
+use crate::member::cluster::drop_out::quorum::{is_sound, notice_of};
 use crate::member::context::{Client, Context, NOT_LEADER_PAUSE};
 use crate::member::kept::Kept;
 use crate::member::publish::list_members;
@@ -147,10 +147,10 @@ impl MembershipChanges {
         self.start_next(cx)
     }
 
-    /// Starts to promote a learner without a client, if the rules allow that and no other change runs or waits. Returns
-    /// whether it has started.
+    /// Starts to promote a learner without a client, if it is sound, the rules allow that and no other change runs or waits.
+    /// Returns whether it has started.
     pub(crate) fn promote_learner(&mut self, cx: &Context, id: u64) -> bool {
-        if !self.is_idle(cx) {
+        if !self.is_idle(cx) || !is_sound(cx, id) {
             return false;
         }
         // `poll` has run before this, and would have started to leave a joint membership.
@@ -415,7 +415,8 @@ impl MembershipChanges {
         false
     }
 
-    /// Promotes a joining voter that has caught up.
+    /// Promotes a joining voter that has caught up, even if it is in trouble. It is listed as a voter, so an operator who
+    /// stops another member counts on its vote.
     fn promote_joining_voter(
         &mut self,
         cx: &Context,

@@ -20,11 +20,23 @@ pub(in crate::member) fn notice_of(cx: &Context, id: u64) -> Option<Notice> {
     cx.outbox.borrow().link(id).notice_at(cx.now)
 }
 
-/// Whether the voters that answer this leader and send no notices are a quorum. The leader counts only if it `is_sound`.
-pub(super) fn has_sound_quorum(cx: &Context, is_sound: bool) -> bool {
+/// Whether a member works and has no trouble, as far as this leader knows. A notice counts for longer than an answer here.
+/// Otherwise a member in trouble would seem sound for a moment after it has stopped.
+pub(in crate::member) fn is_sound(cx: &Context, id: u64) -> bool {
+    if id == cx.id {
+        return cx.published.trouble.is_none();
+    }
+    let time = evidence_time(cx);
+    let link = cx.outbox.borrow().link(id);
+    let active = Progress::of(&cx.raft, cx.now, time).active;
+    active.contains(&id) && link.notice_at(cx.now.saturating_sub(time)).is_none()
+}
+
+/// Whether the voters that answer this leader and send no notices are a quorum. The leader counts only if it `counts_itself`.
+pub(super) fn has_sound_quorum(cx: &Context, counts_itself: bool) -> bool {
     let active = Progress::of(&cx.raft, cx.now, evidence_time(cx)).active;
     let counts = |id: &&u64| match **id == cx.id {
-        true => is_sound,
+        true => counts_itself,
         false => active.contains(id) && notice_of(cx, **id).is_none(),
     };
     let membership = cx.newest_membership();
