@@ -147,6 +147,7 @@ fn lack_of_quorum(id: u64, members: &[MemberStatus]) -> Option<String> {
         _ if it.is_draining => format!("; {} is draining", it.name),
         _ if it.is_corrupt => format!("; {} is corrupt", it.name),
         _ if it.is_disk_stalled => format!("; the disk of {} hangs", it.name),
+        _ if it.has_dropped_out => format!("; {} has dropped out", it.name),
         _ => format!("; {} is behind", it.name),
     });
     Some(format!(
@@ -250,7 +251,9 @@ mod tests {
         let reason =
             "the quorum, which needs 3 other voters and has 2; m1 is draining; m2 is behind";
         assert_eq!(lack_of_quorum(0, &five).as_deref(), Some(reason));
-        (five[2].lag, five[2].is_corrupt) = (0, true);
+        five[2].has_dropped_out = true;
+        assert!(lack_of_quorum(0, &five).is_some_and(|it| it.ends_with("m2 has dropped out")));
+        (five[2].lag, five[2].has_dropped_out, five[2].is_corrupt) = (0, false, true);
         assert!(lack_of_quorum(0, &five).is_some());
         five[0].is_learner = true;
         assert_eq!(lack_of_quorum(0, &five), None);

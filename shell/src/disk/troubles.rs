@@ -140,8 +140,11 @@ impl Troubles {
                 "run `etcdctl member remove ID` against another member, empty its data directory and any `--wal-dir`, run `etcdctl member add NAME --peer-urls=URL`, and start it with the flags that this prints"
             }
         };
+        // A new member lists nobody, or the first members of the cluster, until it has caught up.
+        let is_alone = matches!(&published.members[..], [only]
+            if only.name == self.name && published.leader.is_none_or(|it| it == only.id));
         match trouble {
-            Trouble::Missing(_) if published.members.len() < 2 => "Do not stop it: its memory may hold the only copy. If the files were moved, move them back. Otherwise run `etcdctl snapshot save` now. Then stop it, and restore that snapshot.".into(),
+            Trouble::Missing(_) if is_alone => "Do not stop it: its memory may hold the only copy. If the files were moved, move them back. Otherwise run `etcdctl snapshot save` now. Then stop it, and restore that snapshot.".into(),
             Trouble::Missing(_) => format!("If the files were moved, move them back. Otherwise, if most members still have their files, {replace}. If they do not, stop no member before you have run `etcdctl snapshot save` against one. Then stop all, and restore that snapshot."),
             Trouble::Full(Disk::Data) if published.has_dropped_out => format!("Free a fifth of that disk or 500 MiB, whichever is less, plus a tenth of the store's size, and the member recovers within seconds. If the store is what fills it, delete keys and compact. Only if the smaller store does not fit beside the old one, {replace}."),
             Trouble::Full(Disk::Data) => "Free some space on that disk, or enlarge it. If the store is what fills it, delete keys and compact. The member recovers by itself.".into(),

@@ -90,7 +90,7 @@ fn wait_for_auth(
             {
                 let need = match error {
                     RequestError::NoSpace(_) => {
-                        "room for the user root; start it without --root-password-env, and delete some users, roles or prefix quotas"
+                        "room for the user root; start it without --root-password-env, and delete some users, roles or prefix quotas; it then serves every client, so first close its client port to others"
                     }
                     _ => "a quorum",
                 };

@@ -131,7 +131,7 @@ impl DropOut {
         // A full disk also fails, so a shortage is the better explanation.
         let shortage = self.shortage(cx);
         self.trouble = shortage.filter(|_| !self.has_lost_files()).or(fault);
-        let is_fault_pressing = has_quorum_rule(cx)
+        let is_fault_pressing = self.knows_quorum_rule(cx)
             && match fault {
                 None | Some(Trouble::Missing(_)) => false,
                 Some(Trouble::Fails(_) | Trouble::Hangs(_)) => {
@@ -256,6 +256,12 @@ impl DropOut {
     fn may_be_replaced(&self, cx: &Context) -> bool {
         let time = (cx.config.election_timeout * SPARED_TIMEOUTS).max(SPARED_TIME_MIN);
         !cx.config.survey.has_wal_dir && self.spared_since.is_some_and(|at| cx.now >= at + time)
+    }
+
+    /// Whether this member knows that all members understand notices. A new member may get into trouble before it has
+    /// applied the cluster version, and an outlook then proves that version.
+    fn knows_quorum_rule(&self, cx: &Context) -> bool {
+        has_quorum_rule(cx) || self.outlook.is_some()
     }
 
     fn is_apply_stalled(&self, cx: &Context) -> bool {

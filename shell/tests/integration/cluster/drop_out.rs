@@ -7,11 +7,11 @@ use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use metastore_test_support::cluster::{Cluster, get, put};
-use metastore_test_support::eventually::eventually;
+use metastore_test_support::eventually::{eventually, logs};
 use metastore_test_support::http_client;
 use metastore_test_support::json_client::{JsonClient, key};
 use metastore_test_support::server_process::ServerProcess;
-use serde_json::json;
+use serde_json::{Value, json};
 use tokio::time::sleep;
 
 use super::hung_disk::{DATA_FILES, Disk};
@@ -20,6 +20,8 @@ use super::managed::status;
 const MIB: usize = 1 << 20;
 const NO_LEADER: &str = "Unavailable: etcdserver: no leader";
 const NO_SPACE: &str = "ResourceExhausted: etcdserver: mvcc: database space exceeded";
+/// With these flags, an added member needs a snapshot.
+const SHORT_LOG: &[&str] = &["--snapshot-count=10", "--snapshot-catchup-entries=10"];
 
 /// Puts values of 1 MiB under these numbers.
 async fn put_large(member: &ServerProcess, numbers: Range<usize>) -> Result<(), String> {
@@ -101,6 +103,46 @@ async fn lead(cluster: &Cluster, index: usize) {
     if leader != index {
         cluster.move_leader(leader, index).await;
     }
+}
+
+/// A cluster of one with so many large values, and the id of a second member, which has been added but not started.
+async fn with_added_member(flags: &[&str], values: usize, is_learner: bool) -> (Cluster, Value) {
+    let mut cluster = Cluster::of(2, flags);
+    let list = cluster.initial_cluster();
+    let [first, added] = &mut cluster.members[..] else {
+        unreachable!("there are two")
+    };
+    first.set_cluster(&format!("{}={}", first.name(), first.peer_url()), "new");
+    first.start();
+    put_large(first, 0..values).await.unwrap();
+    let request = json!({"peerURLs": [added.peer_url()], "isLearner": is_learner});
+    let client = JsonClient::new(&first.client_url());
+    let id = client.ok("MemberAdd", request).await["member"]["ID"].take();
+    added.set_cluster(&list, "existing");
+    (cluster, id)
+}
+
+async fn keeps_taking_puts(member: &ServerProcess) {
+    for _ in 0..20 {
+        put_large(member, 0..1).await.unwrap();
+        sleep(Duration::from_millis(100)).await;
+    }
+}
+
+#[tokio::test]
+async fn a_new_voter_whose_disk_fails_at_its_first_snapshot_drops_out_and_joins_later() {
+    let (mut cluster, _) = with_added_member(SHORT_LOG, 30, false).await;
+    let [first, added] = &mut cluster.members[..] else {
+        unreachable!("there are two")
+    };
+    let disk = Disk::of(added);
+    disk.fail_at(&format!("{DATA_FILES}/"));
+    added.spawn();
+    logs(added, "has dropped out").await;
+    keeps_taking_puts(first).await;
+    disk.resume();
+    added.wait_until_ready();
+    recovers(added).await;
 }
 
 #[tokio::test]

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use metastore_test_support::cluster::{Cluster, get, put};
-use metastore_test_support::eventually::eventually;
+use metastore_test_support::eventually::{eventually, logs};
 use metastore_test_support::server_process::ServerProcess;
 
 const LIMIT: Duration = Duration::from_secs(20);
@@ -98,7 +98,7 @@ async fn a_reinstalled_member_with_writes_gives_way_only_to_former_peers_that_se
     a.start();
     put(a, "k", "v").await.unwrap();
     b.spawn();
-    super::managed::logs(a, "among its present or former members").await;
+    logs(a, "among its present or former members").await;
     tokio::time::sleep(Duration::from_secs(2)).await;
     put(a, "k", "v").await.unwrap();
     c.spawn();

@@ -6,7 +6,7 @@ use std::process::Command;
 use metastore_proto::etcdserverpb::DefragmentRequest;
 use metastore_test_support::certificates::Authority;
 use metastore_test_support::cluster::{Cluster, get, put};
-use metastore_test_support::eventually::eventually;
+use metastore_test_support::eventually::{eventually, logs};
 use metastore_test_support::server_process::{
     ProcessOutput, ServerProcess, copy_directory, program_under_test, run_to_exit,
 };
@@ -33,17 +33,6 @@ pub(super) fn status(member: &ServerProcess, flags: &str) -> (bool, Value) {
         output.status.success(),
         serde_json::from_str(&output.stdout).unwrap(),
     )
-}
-
-pub(crate) async fn logs(member: &ServerProcess, text: &str) {
-    eventually(text, async || {
-        member
-            .stderr()
-            .contains(text)
-            .then_some(())
-            .ok_or_else(|| member.stderr())
-    })
-    .await;
 }
 
 pub(super) async fn has_voters(member: &ServerProcess, count: usize) {

@@ -10,13 +10,13 @@ use metastore_checkers::careless::key;
 use metastore_proto::etcdserverpb::{AuthRoleAddRequest, MemberAddRequest};
 use metastore_test_support::certificates::Authority;
 use metastore_test_support::cluster::{Cluster, get, put, status_text};
-use metastore_test_support::eventually::eventually;
+use metastore_test_support::eventually::{eventually, logs};
 use metastore_test_support::forgery::forge;
 use metastore_test_support::http_client;
 use metastore_test_support::server_process::{ServerProcess, copy_directory};
 use tokio::time::sleep;
 
-use super::managed::{has_voters, logs, managed, run, status};
+use super::managed::{has_voters, managed, run, status};
 use crate::identity_of;
 
 const FORCE: &[&str] = &["--force-new-cluster"];

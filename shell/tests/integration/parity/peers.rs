@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use metastore_test_support::certificates::Authority;
 use metastore_test_support::cluster::{Cluster, put};
-use metastore_test_support::eventually::eventually;
+use metastore_test_support::eventually::{eventually, logs};
 use metastore_test_support::server_process::run_to_exit;
 use rcgen::SanType;
 
@@ -46,13 +46,6 @@ fn list(members: &[ServerProcess], url: impl Fn(&ServerProcess) -> String) -> St
             .map(|it| format!("{}={}", it.name(), url(it))),
     )
     .join(",")
-}
-
-async fn logs(member: &ServerProcess, text: &str) {
-    eventually(text, async || {
-        member.stderr().find(text).ok_or_else(|| member.stderr())
-    })
-    .await;
 }
 
 #[tokio::test]

@@ -4,13 +4,12 @@ use std::net::TcpStream;
 use std::time::Duration;
 
 use metastore_test_support::cluster::Cluster;
-use metastore_test_support::eventually::eventually;
+use metastore_test_support::eventually::{eventually, logs};
 use metastore_test_support::json_client::{JsonClient, credentials, key, start};
 use metastore_test_support::server_process::ServerProcess;
 use serde_json::json;
 
 use super::NO_USER;
-use crate::cluster::managed::logs;
 
 const FLAGS: &[&str] = &["--root-password-env=PASSWORD", "--bcrypt-cost=4"];
 
@@ -84,6 +83,7 @@ async fn a_member_says_so_if_the_roles_leave_no_room_for_root() {
     server.set_variable("PASSWORD", "secret-root");
     server.spawn();
     logs(&server, "delete some users").await;
+    logs(&server, "serves every client").await;
 }
 
 #[test]

@@ -11,7 +11,7 @@ use metastore_proto::etcdserverpb::request_op::Request;
 use metastore_proto::etcdserverpb::{Compare, RangeRequest, RequestOp, TxnRequest};
 use metastore_test_support::cluster::{self, Cluster};
 use metastore_test_support::etcd_programs::{etcd, etcdutl};
-use metastore_test_support::eventually::eventually;
+use metastore_test_support::eventually::{eventually, logs};
 use metastore_test_support::json_client::{JsonClient, key};
 use metastore_test_support::random::{Random, seed_of_this_run};
 use serde_json::json;
@@ -46,13 +46,6 @@ fn contents(folder: &Path) -> BTreeMap<PathBuf, u32> {
             )
         })
         .collect()
-}
-
-async fn logs(member: &ServerProcess, text: &str) {
-    eventually(text, async || {
-        member.stderr().find(text).ok_or_else(|| member.stderr())
-    })
-    .await;
 }
 
 fn random_txn(random: &mut Random, revision: i64) -> TxnRequest {

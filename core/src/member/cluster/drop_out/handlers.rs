@@ -128,9 +128,7 @@ impl Member {
     }
 
     pub(in crate::member) fn send_notice(&mut self, leader: u64) {
-        // A new member may drop out before it has applied the cluster version. The outlook then proves that version, and
-        // only a notice brings the next one.
-        let is_understood = || has_quorum_rule(&self.cx) || self.cluster.drop_out.outlook.is_some();
+        let is_understood = || self.cluster.drop_out.knows_quorum_rule(&self.cx);
         if let Some(notice) = self.notice().filter(|_| is_understood()) {
             self.cx.send(leader, 0, Forwarded::Notice(notice));
         }

@@ -6,7 +6,6 @@ use std::path::PathBuf;
 use metastore_test_support::json_client::bytes;
 
 use super::*;
-use crate::cluster::managed::logs;
 
 /// Gives a member a data disk of its own, which lasts as long as its process.
 fn mount_disk(member: &mut ServerProcess, mib: usize) {
@@ -155,30 +154,20 @@ async fn a_single_member_with_a_full_disk_refuses_puts_until_it_has_room() {
 
 #[tokio::test]
 async fn a_learner_that_has_dropped_out_is_not_promoted() {
-    let mut cluster = Cluster::of(2, &[]);
-    let list = cluster.initial_cluster();
+    let (mut cluster, id) = with_added_member(&[], 0, true).await;
     let [voter, learner] = &mut cluster.members[..] else {
         unreachable!("there are two")
     };
-    voter.set_cluster(&format!("{}={}", voter.name(), voter.peer_url()), "new");
-    voter.start();
     let client = JsonClient::new(&voter.client_url());
-    let added = client
-        .ok(
-            "MemberAdd",
-            json!({"peerURLs": [learner.peer_url()], "isLearner": true}),
-        )
-        .await;
     // The learner then has nearly all entries.
     for _ in 0..100 {
         put(voter, "k", "v").await.unwrap();
     }
-    learner.set_cluster(&list, "existing");
     mount_disk(learner, 128);
     learner.start();
     let filler = Filler::leaving(learner, 8);
     reports(voter, "It has dropped out").await;
-    let promote = json!({"ID": added["member"]["ID"]});
+    let promote = json!({"ID": id});
     let error = client
         .call("MemberPromote", promote.clone())
         .await
@@ -193,20 +182,8 @@ async fn a_learner_that_has_dropped_out_is_not_promoted() {
 
 /// A cluster of one, and a second member that has dropped out before its first snapshot.
 async fn add_member_without_room(is_learner: bool) -> Cluster {
-    let mut cluster = Cluster::of(2, &["--snapshot-count=10", "--snapshot-catchup-entries=10"]);
-    let list = cluster.initial_cluster();
-    let [first, added] = &mut cluster.members[..] else {
-        unreachable!("there are two")
-    };
-    first.set_cluster(&format!("{}={}", first.name(), first.peer_url()), "new");
-    first.start();
-    put_large(first, 0..60).await.unwrap();
-    let mut connection = first.connect().await;
-    connection
-        .add_member(&added.peer_url(), is_learner)
-        .await
-        .unwrap();
-    added.set_cluster(&list, "existing");
+    let (mut cluster, _) = with_added_member(SHORT_LOG, 60, is_learner).await;
+    let added = &mut cluster.members[1];
     mount_disk(added, 48);
     added.spawn();
     logs(added, "has dropped out").await;
@@ -215,11 +192,16 @@ async fn add_member_without_room(is_learner: bool) -> Cluster {
 
 #[tokio::test]
 async fn a_new_voter_without_room_for_the_store_does_not_stop_the_puts() {
-    let cluster = add_member_without_room(false).await;
-    for _ in 0..20 {
-        put_large(&cluster.members[0], 0..1).await.unwrap();
-        sleep(Duration::from_millis(100)).await;
-    }
+    keeps_taking_puts(&add_member_without_room(false).await.members[0]).await;
+}
+
+#[tokio::test]
+async fn an_empty_new_member_without_its_files_does_not_ask_for_a_restore_of_its_snapshot() {
+    let cluster = add_member_without_room(true).await;
+    let added = &cluster.members[1];
+    let dir = format!("/proc/{}/root{}", added.pid(), added.data_dir().display());
+    fs::remove_dir_all(PathBuf::from(dir).join("member")).unwrap();
+    logs(added, "if most members still have their files").await;
 }
 
 #[tokio::test]
