@@ -33,7 +33,10 @@ pub(super) fn spawn(member: MemberHandle, mut probe: Probe) -> io::Result<Sender
     let ((running, stopped), (events, received)) = (channel(), channel());
     let prober = member.clone();
     background::spawn("disk-probe", move || {
-        while stopped.recv_timeout(PAUSE) == Err(RecvTimeoutError::Timeout) {
+        // The first check comes at once, because a leader promotes a learner that has reported no trouble for a second.
+        let mut pause = Duration::ZERO;
+        while stopped.recv_timeout(pause) == Err(RecvTimeoutError::Timeout) {
+            pause = PAUSE;
             let faults = [Disk::Data, Disk::Wal].map(|disk| {
                 let _ = events.send(Event::Checks(disk));
                 probe.check(disk, &prober)

@@ -146,6 +146,22 @@ async fn a_new_voter_whose_disk_fails_at_its_first_snapshot_drops_out_and_joins_
 }
 
 #[tokio::test]
+async fn a_learner_whose_disk_fails_from_its_start_is_promoted_only_once_it_works() {
+    let (mut cluster, _) = with_added_member(&["--auto-promote-learners"], 0, true).await;
+    let [first, added] = &mut cluster.members[..] else {
+        unreachable!("there are two")
+    };
+    let disk = Disk::of(added);
+    disk.fail_at(&format!("{DATA_FILES}/"));
+    added.spawn();
+    logs(added, "cannot be written").await;
+    sleep(Duration::from_secs(2)).await;
+    assert!(!first.stderr().contains("promoted"), "{}", first.stderr());
+    disk.resume();
+    logs(first, "promoted").await;
+}
+
+#[tokio::test]
 async fn a_member_whose_checkpoints_fail_drops_out_and_stops_the_puts_only_if_it_is_needed() {
     let mut cluster = Cluster::of(3, &["--value-memory-bytes=4194304"]);
     let disk = Disk::of(&mut cluster.members[0]);
