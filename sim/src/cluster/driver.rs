@@ -380,7 +380,7 @@ fn publish(cluster: &Cluster, process: &Process, member: &Member, published: Arc
         member.validate();
     }
     process.published.show(published);
-    if process.published.borrow().has_dropped_out {
+    if cluster.is_held_back(process) {
         cluster.lift_outgrown_limits();
     }
 }

@@ -80,7 +80,17 @@ impl Cluster {
         started.get(&id).map_or(0, |it| it.memory_quota_bytes)
     }
 
-    /// Once the faults are over, lifts the memory limit of each member that has dropped out because the store has outgrown
+    /// Whether trouble keeps a member from taking part: it has dropped out, or is a learner that leaders would promote.
+    pub(super) fn is_held_back(&self, process: &Process) -> bool {
+        let view = process.published.borrow();
+        let mut learners = view.members.iter().filter(|it| it.is_learner);
+        view.has_dropped_out
+            || view.trouble.is_some()
+                && self.world.auto_promote_learners > 0
+                && learners.any(|it| it.id == process.id)
+    }
+
+    /// Once the faults are over, lifts the memory limit of each member that is held back because the store has outgrown
     /// the limit that it was started with. Only an operator can end that trouble.
     pub(crate) fn lift_outgrown_limits(&self) {
         if self.faults_enabled.get() {
@@ -95,7 +105,7 @@ impl Cluster {
             let quota = &mut started.entry(process.id).or_default().memory_quota_bytes;
             // A member that is out returns only with a twentieth to spare.
             let is_outgrown = *quota > 0 && used + 1 + *quota / 20 >= *quota;
-            if is_outgrown && process.published.borrow().has_dropped_out {
+            if is_outgrown && self.is_held_back(&process) {
                 let mut memory = process.contract.borrow().config().memory();
                 (*quota, memory.quota_bytes) = (0, 0);
                 process.inbox.push(Call::Disk(Input::Memory(memory)));
