@@ -6,7 +6,7 @@ mod full_disk;
 pub(crate) mod hung_disk;
 mod leadership;
 mod lost_disk;
-pub(crate) mod managed;
+mod managed;
 mod member_folder;
 mod membership;
 mod no_leader;
