@@ -14,6 +14,8 @@ use crate::{acknowledged_writes::AcknowledgedWrites, load, with_connection};
 /// A killed server and its acknowledged writes.
 fn killed_server() -> (ServerProcess, AcknowledgedWrites) {
     let mut server = ServerProcess::metastore(&[]);
+    // With the nightly run's budget of zero, checkpoints would cover the old segments, and a start would not read them.
+    server.set_variable("ETCD_VALUE_MEMORY_BYTES", "-1");
     let mut writes = AcknowledgedWrites::default();
     server.start();
     with_connection(&server, async |connection| {
