@@ -15,7 +15,7 @@ use self::request::Request;
 
 thread_local! {
     // Unlike a static, this is dropped when libFuzzer exits, which removes the directories.
-    static MEMBERS: [Member; 2] = [Member::start(), Member::start().with_auth()];
+    static MEMBERS: [Member; 2] = [Member::open(), Member::guarded()];
 }
 
 /// The members run on between inputs, so LeakSanitizer would search their heap after nearly every input.

@@ -23,7 +23,17 @@ pub(crate) struct Member {
 }
 
 impl Member {
-    pub(crate) fn start() -> Self {
+    /// Starts a member without auth. It compacts, so that the fuzzer's writes do not fill it.
+    pub(crate) fn open() -> Self {
+        Self::start("10s")
+    }
+
+    /// Starts a member with auth. It never compacts, because that would add to its raft log.
+    pub(crate) fn guarded() -> Self {
+        Self::start("0").with_auth()
+    }
+
+    fn start(retention: &str) -> Self {
         let dir = TempDir::new().expect("a temporary directory");
         let path = dir.path().display();
         let flags = [
@@ -33,7 +43,7 @@ impl Member {
             format!("--listen-peer-urls=unix://{path}/peer"),
             format!("--initial-advertise-peer-urls=unix://{path}/peer"),
             format!("--initial-cluster=default=unix://{path}/peer"),
-            "--auto-compaction-retention=10s".into(),
+            format!("--auto-compaction-retention={retention}"),
             "--quota-backend-bytes=50000000".into(),
             "--cors=https://listed.example:443".into(),
             "--bcrypt-cost=4".into(),
@@ -55,7 +65,7 @@ impl Member {
         Self { dir, token }
     }
 
-    pub(crate) fn with_auth(mut self) -> Self {
+    fn with_auth(mut self) -> Self {
         // No input will contain the random name of the directory.
         let root = format!(r#"{{"name":"root","password":"{}"}}"#, self.password());
         self.post("auth/user/add", &root);
