@@ -14,8 +14,6 @@ use crate::{acknowledged_writes::AcknowledgedWrites, load, with_connection};
 /// A killed server and its acknowledged writes.
 fn killed_server() -> (ServerProcess, AcknowledgedWrites) {
     let mut server = ServerProcess::metastore(&[]);
-    // With the nightly run's budget of zero, checkpoints would cover the old segments, and a start would not read them.
-    server.set_variable("ETCD_VALUE_MEMORY_BYTES", "-1");
     let mut writes = AcknowledgedWrites::default();
     server.start();
     with_connection(&server, async |connection| {
@@ -103,6 +101,8 @@ fn a_flipped_byte_in_the_middle_of_the_log_is_a_start_error() {
 /// A killed server whose log uses two segments.
 fn killed_server_with_two_segments() -> (ServerProcess, AcknowledgedWrites) {
     let (mut server, mut writes) = killed_server();
+    // The nightly run allows no memory for values. Checkpoints would then make the older segment obsolete.
+    server.set_variable("ETCD_VALUE_MEMORY_BYTES", "-1");
     server.start();
     with_connection(&server, async |connection| {
         let mut in_use = 0;
