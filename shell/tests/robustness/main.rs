@@ -92,11 +92,14 @@ async fn run(fault: Fault, traffic: &str, random: &mut Random, keeps_files: bool
     sleep(Duration::from_secs(2)).await;
     assert_eq!(judge.ask("stop"), "stopped");
     members.kill(0..voters);
-    segments
-        .committed_requests()
-        .iter()
-        .for_each(|it| judge.send(it));
-    let mut verdict = judge.finish();
+    let mut verdict = match segments.committed_requests() {
+        Ok(requests) => {
+            requests.iter().for_each(|it| judge.send(it));
+            judge.finish()
+        }
+        // This fails the test. But a mutant gets another run, because only etcd's validators may find it.
+        Err(conflict) => format!("not judged: {conflict}"),
+    };
     if keeps_files && !verdict.starts_with("clean") {
         let kept = Vec::from_iter(members.cluster.members.iter_mut().map(|it| it.keep()));
         verdict += &format!(

@@ -84,7 +84,8 @@ impl Segments {
     /// ended with a successful write, so they are committed.
     ///
     /// Snapshots leave gaps in each WAL. But by raft's log matching, an entry has the same predecessor in every log.
-    pub(crate) fn committed_requests(self) -> Vec<String> {
+    /// Fails if two logs have different requests in one entry, because then there is no order to judge by.
+    pub(crate) fn committed_requests(self) -> Result<Vec<String>, String> {
         let (mut requests, mut predecessors) = (BTreeMap::new(), BTreeMap::new());
         for records in self.records() {
             let mut log = BTreeMap::<u64, LogId>::new();
@@ -94,7 +95,9 @@ impl Segments {
                         let entry: Entry = layout::decode(&payload).unwrap();
                         let (id, request) = (entry.log_id, as_in_etcd(&entry));
                         let known = requests.entry(id).or_insert(request.clone());
-                        assert_eq!(*known, request, "two members disagree about {id}");
+                        if *known != request {
+                            return Err(format!("entry {id} is both {known:?} and {request:?}"));
+                        }
                         if let Some(before) = log.get(&index.wrapping_sub(1)) {
                             assert_eq!(predecessors.entry(id).or_insert(*before), before);
                         }
@@ -110,10 +113,8 @@ impl Segments {
         let last = requests.keys().next_back();
         let ids = Vec::from_iter(std::iter::successors(last, |it| predecessors.get(it)));
         assert_eq!(ids.last().unwrap().index, 0, "the WALs have a gap");
-        ids.iter()
-            .rev()
-            .filter_map(|it| requests[it].clone())
-            .collect()
+        let oldest_first = ids.iter().rev();
+        Ok(oldest_first.filter_map(|it| requests[it].clone()).collect())
     }
 }
 
