@@ -16,6 +16,38 @@ use metastore_checkers::Failure;
 use metastore_checkers::history::Ending;
 use metastore_checkers::model::Op;
 
+/// Bounds a wait for members that may need a snapshot first. A snapshot may take as long as it needs, because small chunks
+/// on a slow link take minutes. But one that keeps starting over makes no progress.
+pub(super) struct Tries<'a> {
+    cluster: &'a Cluster,
+    max: u64,
+    /// The tries since a snapshot last got further than before.
+    taken: u64,
+    furthest_chunks: BTreeMap<u64, Option<u64>>,
+}
+
+impl<'a> Tries<'a> {
+    pub(super) fn new(cluster: &'a Cluster, max: u64) -> Self {
+        cluster.network.borrow_mut().furthest_chunks.clear();
+        Self {
+            cluster,
+            max,
+            taken: 0,
+            furthest_chunks: BTreeMap::new(),
+        }
+    }
+
+    /// Whether another try is allowed.
+    pub(super) fn take(&mut self) -> bool {
+        let chunks = &self.cluster.network.borrow().furthest_chunks;
+        if *chunks != self.furthest_chunks {
+            (self.furthest_chunks, self.taken) = (chunks.clone(), 0);
+        }
+        self.taken += 1;
+        self.taken <= self.max
+    }
+}
+
 /// Removes members without a node, starts members that never ran, and waits until all members that were added as voters
 /// vote, and also the learners if leaders promote them. Then the newest voter must be able to lead.
 pub(crate) async fn repair_membership(cluster: &Rc<Cluster>) -> Result<(), Failure> {
@@ -25,7 +57,8 @@ pub(crate) async fn repair_membership(cluster: &Rc<Cluster>) -> Result<(), Failu
         sleep(PAUSE).await;
     }
     sleep(SETTLE).await;
-    for _ in 0..TRIES {
+    let mut tries = Tries::new(cluster, TRIES);
+    while tries.take() {
         if let Ending::Listed(list) = client
             .perform(Op::List {
                 serializable: false,
@@ -82,7 +115,8 @@ async fn newest_voter_leads(cluster: &Rc<Cluster>, client: &mut Client) -> Resul
         now.and_then(|now| now.voters.iter().flatten().max().copied())
     };
     let to = voter.ok_or_else(|| Failure::new("liveness", "there is no voter"))?;
-    for _ in 0..TRIES {
+    let mut tries = Tries::new(cluster, TRIES);
+    while tries.take() {
         let asked = client.perform(Op::Transfer { to }).await;
         let leads = cluster.process(to).is_some_and(|process| {
             let published = process.published.borrow();

@@ -20,7 +20,7 @@ use crate::cluster::driver::{Call, StateSummary};
 use crate::cluster::watch_streams::PROGRESS_MIN;
 use crate::cluster::{Cluster, PendingRequest};
 use crate::drills::{final_phase, hung_disk, majority, overload};
-use crate::runner::recovery::{check_removed_are_told, repair_membership};
+use crate::runner::recovery::{Tries, check_removed_are_told, repair_membership};
 use crate::runner::rng::Rng;
 use crate::runner::sometimes::{self, COVERED, Situation};
 use crate::runner::trace::{Telling, follow_clock, now};
@@ -498,10 +498,8 @@ async fn no_leases_listed(cluster: &Rc<Cluster>) -> Result<(), Failure> {
 /// Waits until all members have the same state and the same leader.
 pub(crate) async fn agreement(cluster: &Rc<Cluster>) -> Result<StateSummary, Failure> {
     let mut seen = Vec::new();
-    let mut tries = 0;
-    cluster.network.borrow_mut().furthest_chunks.clear();
-    while tries < AGREEMENT_TRIES {
-        let chunks = cluster.network.borrow().furthest_chunks.clone();
+    let mut tries = Tries::new(cluster, AGREEMENT_TRIES);
+    while tries.take() {
         seen.clear();
         let members = members(cluster);
         for id in &members {
@@ -518,12 +516,6 @@ pub(crate) async fn agreement(cluster: &Rc<Cluster>) -> Result<StateSummary, Fai
             return Ok(seen[0]);
         }
         sleep(Duration::from_millis(200)).await;
-        // A snapshot may take as long as it needs, but one that keeps starting over makes no progress.
-        if cluster.network.borrow().furthest_chunks == chunks {
-            tries += 1;
-        } else {
-            tries = 0;
-        }
     }
     let details = format!("the members do not agree: {seen:?}");
     Err(first_failure_or(cluster, Failure::new("liveness", details)))
