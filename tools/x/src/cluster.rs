@@ -98,10 +98,7 @@ fn run(program: &Path, folder: &Path, places: &[Place], flags: &[String]) -> Out
         watchdog.watch(&running);
     }
     println!("data and logs in {}; Ctrl-C stops all", folder.display());
-    println!(
-        "export ETCDCTL_API=3 ETCDCTL_ENDPOINTS={}",
-        endpoints.join(",")
-    );
+    println!("export ETCDCTL_ENDPOINTS={}", endpoints.join(","));
     wait(running, folder, &mut watchdog)
 }
 
