@@ -13,6 +13,9 @@ use crate::api::history::{Fork, Position};
 use crate::api::join::MemberList;
 use crate::api::standing::Standing;
 
+/// The election timeouts for which a process listens before it bootstraps or is forced. A member calls once in each.
+const LISTEN_TIMEOUTS: u32 = 2;
+
 /// Why one history must give way to another.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Precedence {

@@ -40,6 +40,9 @@ pub struct Details {
     /// The sender is empty, and an existing cluster lists it.
     #[prost(bool, tag = "4")]
     pub is_expected: bool,
+    /// The id under which the sender was a member, if it has old data because its cluster has removed that id.
+    #[prost(fixed64, optional, tag = "5")]
+    pub removed_id: Option<u64>,
 }
 
 /// A member and its cluster, as that member knows them.

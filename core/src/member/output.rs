@@ -80,6 +80,8 @@ pub enum Stop {
     Retired {
         /// The only cluster that the joiner may give up the data for.
         cluster_id: u64,
+        /// Whether that cluster has already gone on without this member. Otherwise the member is corrupt or in trouble.
+        is_removed: bool,
     },
     /// This member has yielded to the force of a member that its own cluster had already removed. Forget the
     /// [`Stop::Yielded`], and start it again on the same data.

@@ -2,10 +2,14 @@
 //!
 //! Such members share one command line, so the flag may be forgotten, or be set on several survivors. It takes effect only
 //! if the answers prove that the listed members have lost their quorum, and only on the survivor with the longest log.
+//!
+//! The list and the membership of this member may both be out of date. So it also listens for calls from its cluster, and
+//! takes a member that was removed without its knowledge for a sign that the cluster has gone on.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use super::LISTEN_TIMEOUTS;
 use crate::api::history::{Address, Position};
 use crate::api::join::{
     ClusterDescription, Intent, JoinRequest, JoinResponse, MemberList, Obstacle, Verdict,
@@ -25,7 +29,7 @@ pub enum Decision {
     Force(Vec<Position>),
     /// Ignore the flag, because the listed members may still have a quorum.
     MayHaveQuorum,
-    /// Ignore the flag, because the member with this name has been forced, or is about to be.
+    /// Ignore the flag, because the member with this name has been forced, is about to be, or is ahead of this one.
     DeferTo(String),
 }
 
@@ -35,16 +39,23 @@ pub struct Forcer {
     /// Its answers leave this out, so that other members with the flag still defer to it.
     has_yielded: bool,
     began: Duration,
+    /// Until then, a cluster that has this member may not have called yet.
+    listens_until: Duration,
+    /// The first objection that a call has raised.
+    callers_objection: Option<Decision>,
 }
 
 impl Forcer {
     /// `own` comes from [`raft::standing_of`](crate::raft::standing_of), and has the member's own list, and whether it has yielded.
-    pub fn new(mut own: Standing, now: Duration) -> Self {
+    /// The process must answer calls from `now` on.
+    pub fn new(mut own: Standing, now: Duration, election_timeout: Duration) -> Self {
         let has_yielded = std::mem::take(&mut own.has_yielded);
         Self {
             own,
             has_yielded,
             began: now,
+            listens_until: now + LISTEN_TIMEOUTS * election_timeout,
+            callers_objection: None,
         }
     }
 
@@ -67,8 +78,19 @@ impl Forcer {
         )
     }
 
-    /// Answers another process.
-    pub fn answer(&self) -> Answer {
+    /// Answers another process. A call is not verified, but it can only prevent a force.
+    pub fn answer(&mut self, question: &Question) -> Answer {
+        let caller = question.details.standing.as_ref();
+        if let Some(caller) = caller.filter(|it| it.history == self.own.history && !it.has_yielded)
+            && self.callers_objection.is_none()
+        {
+            self.callers_objection = match caller.has_leader {
+                true => Some(Decision::MayHaveQuorum),
+                false => {
+                    (self.is_behind(caller)).then(|| Decision::DeferTo(caller.member.name.clone()))
+                }
+            };
+        }
         let cluster = ClusterDescription {
             id: self.own.history.cluster_id,
             members: Default::default(),
@@ -90,6 +112,12 @@ impl Forcer {
         if !silent.remove(&*self.own.member.name) {
             return Some(Decision::MayHaveQuorum);
         }
+        if listed.len() == 1 {
+            return Some(Decision::Force(Vec::new()));
+        }
+        if self.callers_objection.is_some() {
+            return self.callers_objection.clone();
+        }
         let (mut writes, mut is_abandoned) = (Vec::new(), self.has_yielded);
         for (url, answer) in answers {
             let standing = answer.details.standing.as_ref();
@@ -99,6 +127,10 @@ impl Forcer {
             let Some(name) = self.listed_name(url, answer) else {
                 continue;
             };
+            let is_removed = |it: &Address| Some(it.id) == answer.details.removed_id;
+            if self.own.members.iter().any(is_removed) {
+                return Some(Decision::MayHaveQuorum);
+            }
             silent.remove(name);
             let has_data = matches!(answer.response, JoinResponse::Member(..));
             if !has_data || standing.is_some_and(|it| it.has_yielded) {
@@ -113,8 +145,9 @@ impl Forcer {
         let is_lost = 2 * survivors.len() <= listed.len()
             && !self.may_have_quorum(&survivors)
             && (!is_abandoned || silent.is_empty());
-        match listed.len() == 1 || is_lost {
-            true => (silent.is_empty() || waited >= PATIENCE).then_some(Decision::Force(writes)),
+        let has_waited = now >= self.listens_until && (silent.is_empty() || waited >= PATIENCE);
+        match is_lost {
+            true => has_waited.then_some(Decision::Force(writes)),
             false => (waited >= TIMEOUT).then_some(Decision::MayHaveQuorum),
         }
     }
@@ -137,7 +170,7 @@ impl Forcer {
         match standing {
             Some(other) if other.has_yielded => None,
             _ if *verdict != Verdict::Wait(Obstacle::NoQuorum) => Some(Decision::MayHaveQuorum),
-            Some(other) if self.defers_to(other) => {
+            Some(other) if self.defers_to(other) || self.is_behind(other) => {
                 Some(Decision::DeferTo(other.member.name.clone()))
             }
             _ => None,
@@ -148,6 +181,13 @@ impl Forcer {
         let key = |it: &Standing| (it.forces_from, std::cmp::Reverse(it.member.name.clone()));
         let is_listed = self.list().entries().any(|it| other.member.is(it));
         is_listed && (super::has_left(other, &self.own) || key(other) > key(&self.own))
+    }
+
+    /// Whether `other` has a client write or a committed membership beyond the end of this member's log.
+    fn is_behind(&self, other: &Standing) -> bool {
+        let end = self.own.forces_from.unwrap_or_default();
+        other.history == self.own.history
+            && (other.last_write > end || other.membership_index > end.index)
     }
 
     /// The listed member that has given this answer. A stale name may have led to another process.

@@ -14,15 +14,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::{is_majority_of, must_yield};
+use super::{LISTEN_TIMEOUTS, is_majority_of, must_yield};
 use crate::api::history::History;
 use crate::api::join::{
     ClusterDescription, Intent, JoinRequest, JoinResponse, MemberList, Obstacle, Verdict,
 };
 use crate::api::standing::{Answer, Details, Question, Standing};
-
-/// The election timeouts for which an empty process listens. A member calls once in each.
-const LISTEN_TIMEOUTS: u32 = 2;
 
 /// The URLs of callers that are kept. No real cluster has so many.
 const CALLERS_MAX: usize = 32;
@@ -34,6 +31,8 @@ pub struct Owner {
     pub cluster_id: u64,
     /// Its member id.
     pub member_id: u64,
+    /// Whether that cluster is known to have removed it. Its disk is then no loss to the cluster.
+    pub is_removed: bool,
 }
 
 /// The result of a round.
@@ -153,6 +152,10 @@ impl Joiner {
         let details = Details {
             is_listening: self.listens_until.is_some(),
             is_expected: !self.callers.is_empty(),
+            removed_id: self
+                .former
+                .filter(|it| it.is_removed)
+                .map(|it| it.member_id),
             ..Details::default()
         };
         if self.former.is_some() {
@@ -205,12 +208,36 @@ impl Joiner {
         })
     }
 
-    /// Whether the member at this URL may be joined. One that is known only because it has called needs the same list.
-    fn is_trusted(&self, url: &str, answer: &Answer) -> bool {
-        let standing = answer.details.standing.as_ref();
-        MemberList(&self.list).entries().any(|it| it.1 == url)
-            || self.discovered.contains(url)
-            || standing.is_some_and(|it| it.is_at(url) && it.list == self.list)
+    /// The answers of the members that may be joined.
+    ///
+    /// One that is known only because it has called may be a drill with the list of its original. It needs the same list, and
+    /// every listed member must have answered that it is in no cluster.
+    fn trusted<'a>(&self, answers: &'a [(String, Answer)]) -> Vec<&'a (String, Answer)> {
+        let list = MemberList(&self.list);
+        let is_in_no_cluster = |name: &str| {
+            let urls = list.urls_of(name);
+            answers.iter().any(|(url, it)| {
+                urls.contains(url)
+                    && match &it.response {
+                        JoinResponse::Empty { name: it, .. } | JoinResponse::HasOldData(it) => {
+                            it == name
+                        }
+                        JoinResponse::Member(..) => it
+                            .details
+                            .standing
+                            .as_ref()
+                            .is_some_and(|it| it.has_yielded),
+                    }
+            })
+        };
+        let mut others = list.names().into_iter().filter(|it| *it != self.name);
+        let takes_callers = others.all(is_in_no_cluster);
+        Vec::from_iter(answers.iter().filter(|(url, answer)| {
+            let standing = answer.details.standing.as_ref();
+            list.entries().any(|it| it.1 == url)
+                || self.discovered.contains(url)
+                || takes_callers && standing.is_some_and(|it| it.is_at(url) && it.list == self.list)
+        }))
     }
 
     /// The most useful answer from the one cluster that this process may join, or `None` if no member has answered.
@@ -218,7 +245,7 @@ impl Joiner {
         &self,
         answers: &'a [(String, Answer)],
     ) -> Result<Option<Candidate<'a>>, Obstacle> {
-        let trusted = answers.iter().filter(|(url, it)| self.is_trusted(url, it));
+        let trusted = self.trusted(answers).into_iter();
         let mut candidates = Vec::from_iter(trusted.filter_map(|(url, answer)| {
             let JoinResponse::Member(cluster, verdict) = &answer.response else {
                 return None;
@@ -341,7 +368,7 @@ impl Joiner {
         if self.own_urls.is_empty() {
             return Err(Obstacle::Unlisted);
         }
-        let trusted = answers.iter().filter(|(url, it)| self.is_trusted(url, it));
+        let trusted = self.trusted(answers).into_iter();
         let responses = Vec::from_iter(trusted.map(|it| &it.1.response));
         let is_empty = |it: &&JoinResponse| matches!(it, JoinResponse::Empty { .. });
         if self.former.is_some() || !responses.iter().all(is_empty) {

@@ -277,13 +277,18 @@ proptest! {
     }
 }
 
+const ELECTION_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// A time at which a forcer has listened for long enough, but still waits for silent members.
+const LISTENED: Duration = Duration::from_secs(2);
+
 fn about_to_force(members: &str, listed: &str, index: u64) -> Forcer {
     let own = Standing {
         has_leader: false,
         forces_from: Some(Position { term: 2, index }),
         ..standing(1, members, listed)
     };
-    Forcer::new(own, Duration::ZERO)
+    Forcer::new(own, Duration::ZERO, ELECTION_TIMEOUT)
 }
 
 /// Each pair is a URL, and the name of the empty process that answers there.
@@ -311,7 +316,7 @@ fn neither_silence_nor_a_stranger_is_a_reason_to_force() {
         empty(&[("B", "b"), ("C", "b")], "abc"),
         empty(&[("B", "b"), ("C", "c")], "xy"),
     ] {
-        assert_eq!(forcer.end_round(Duration::ZERO, &answers), None);
+        assert_eq!(forcer.end_round(LISTENED, &answers), None);
         assert_eq!(
             forcer.end_round(late, &answers),
             Some(Decision::MayHaveQuorum)
@@ -319,7 +324,7 @@ fn neither_silence_nor_a_stranger_is_a_reason_to_force() {
     }
     let force = Some(Decision::Force(Vec::new()));
     assert_eq!(
-        forcer.end_round(Duration::ZERO, &empty(&[("B", "b"), ("C", "c")], "abc")),
+        forcer.end_round(LISTENED, &empty(&[("B", "b"), ("C", "c")], "abc")),
         force
     );
     assert_eq!(
@@ -337,8 +342,8 @@ fn a_member_that_has_yielded_is_not_forced_while_the_winner_may_be_silent() {
             ..standing(1, "abcd", "abcd")
         };
         let answers = empty(&[("B", "b"), ("C", "c")], "abcd");
-        let decision =
-            Forcer::new(own, Duration::ZERO).end_round(Duration::from_secs(10), &answers);
+        let decision = Forcer::new(own, Duration::ZERO, ELECTION_TIMEOUT)
+            .end_round(Duration::from_secs(10), &answers);
         assert_eq!(matches!(decision, Some(Decision::Force(_))), is_forced);
     }
 }
@@ -347,22 +352,83 @@ fn a_member_that_has_yielded_is_not_forced_while_the_winner_may_be_silent() {
 fn of_two_survivors_with_the_flag_the_one_with_the_longer_log_is_forced() {
     let others = empty(&[("C", "c"), ("D", "d"), ("E", "e")], "abcde");
     for (index, winner) in [(9, "a"), (10, "b")] {
-        let forcers = [
+        let mut forcers = [
             about_to_force("abcde", "abcde", 9),
             about_to_force("bacde", "abcde", index),
         ];
         for (name, own, url, other) in [("a", 0, "B", 1), ("b", 1, "A", 0)] {
-            assert_eq!(forcers[own].end_round(Duration::ZERO, &others), None);
-            let answers = [&others[..], &[(url.into(), forcers[other].answer())]].concat();
+            assert_eq!(forcers[own].end_round(LISTENED, &others), None);
+            let question = forcers[own].question().0;
+            let answers = [
+                &others[..],
+                &[(url.into(), forcers[other].answer(&question))],
+            ]
+            .concat();
             let expected = match name == winner {
                 true => Decision::Force(vec![Position { term: 2, index: 9 }]),
                 false => Decision::DeferTo(winner.into()),
             };
-            assert_eq!(
-                forcers[own].end_round(Duration::ZERO, &answers),
-                Some(expected)
-            );
+            assert_eq!(forcers[own].end_round(LISTENED, &answers), Some(expected));
         }
+    }
+}
+
+#[test]
+fn a_member_is_not_forced_if_its_own_history_calls_with_a_leader_or_a_longer_log() {
+    let current = standing(1, "xay", "axy");
+    let leaderless = Standing {
+        has_leader: false,
+        ..current.clone()
+    };
+    let last_write = Position { term: 2, index: 10 };
+    let (force, defer) = (Decision::Force(Vec::new()), Decision::DeferTo("x".into()));
+    let lost = empty(&[("B", "b"), ("C", "c")], "abc");
+    for (caller, listed, expected) in [
+        (current.clone(), "abc", Decision::MayHaveQuorum),
+        (
+            Standing {
+                last_write,
+                ..leaderless.clone()
+            },
+            "abc",
+            defer.clone(),
+        ),
+        (
+            Standing {
+                membership_index: 10,
+                ..leaderless.clone()
+            },
+            "abc",
+            defer,
+        ),
+        (leaderless, "abc", force.clone()),
+        // A drill calls the members that it has left.
+        (forced(&current, 'x', "x"), "abc", force.clone()),
+        (current, "a", force),
+    ] {
+        let mut forcer = about_to_force("abc", listed, 9);
+        assert!(listed == "a" || forcer.end_round(ELECTION_TIMEOUT, &lost).is_none());
+        let mut question = forcer.question().0;
+        question.details.standing = Some(caller);
+        forcer.answer(&question);
+        assert_eq!(forcer.end_round(LISTENED, &lost), Some(expected));
+    }
+}
+
+#[test]
+fn a_removal_that_a_member_has_missed_is_no_reason_to_force_it() {
+    let force = Decision::Force(Vec::new());
+    for (removed_id, expected) in [
+        (Some('b'.into()), Decision::MayHaveQuorum),
+        // That id is not in the membership any more.
+        (Some(7), force.clone()),
+        (None, force),
+    ] {
+        let mut answers = empty(&[("B", "b"), ("C", "c")], "abc");
+        answers[0].1.response = JoinResponse::HasOldData("b".into());
+        answers[0].1.details.removed_id = removed_id;
+        let decision = about_to_force("abc", "abc", 9).end_round(LISTENED, &answers);
+        assert_eq!(decision, Some(expected));
     }
 }
 

@@ -177,6 +177,7 @@ fn rejoin(
     Owner {
         cluster_id,
         member_id,
+        is_removed,
     }: Owner,
 ) -> Result<()> {
     tracing::warn!(
@@ -185,7 +186,8 @@ fn rejoin(
     );
     // The successor would take the setting for the operator's.
     allow_huge_pages();
-    let Err(error) = restart::with_variable(RETIRED, &format!("{member_id} {cluster_id}"));
+    let Err(error) =
+        restart::with_variable(RETIRED, &format!("{member_id} {cluster_id} {is_removed}"));
     Err(error).context(
         "cannot restart this binary; move the data directory aside and start the member again",
     )
@@ -199,10 +201,11 @@ fn resume() -> Result<()> {
 }
 
 fn parse_retired(text: &str) -> Option<Owner> {
-    let (member_id, cluster_id) = text.split_once(' ')?;
+    let mut words = text.split(' ');
     Some(Owner {
-        cluster_id: cluster_id.parse().ok()?,
-        member_id: member_id.parse().ok()?,
+        member_id: words.next()?.parse().ok()?,
+        cluster_id: words.next()?.parse().ok()?,
+        is_removed: words.next() == Some("true"),
     })
 }
 

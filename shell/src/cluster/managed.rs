@@ -82,23 +82,25 @@ pub(crate) async fn confirm_forcing(
     own: Standing,
     dialer: &Dialer,
 ) -> Result<Option<Vec<Position>>, ListenError> {
-    let (forcer, began) = (Forcer::new(own, Duration::ZERO), Instant::now());
-    let answer = forcer.answer();
-    serve(config, dialer, move |_| answer.clone())?;
+    let forcer = Forcer::new(own, Duration::ZERO, config.election_timeout);
+    let (forcer, began) = (Rc::new(RefCell::new(forcer)), Instant::now());
+    let answering = Rc::clone(&forcer);
+    serve(config, dialer, move |it| answering.borrow_mut().answer(it))?;
     tracing::info!(
         "--force-new-cluster: asking the listed members for up to ten seconds whether they have data"
     );
     loop {
-        let round =
-            join::ask_all(forcer.question(), dialer, config.election_timeout, |_| true).await;
-        match forcer.end_round(began.elapsed(), &round.answers) {
+        let question = forcer.borrow().question();
+        let round = join::ask_all(question, dialer, config.election_timeout, |_| true).await;
+        let decision = forcer.borrow().end_round(began.elapsed(), &round.answers);
+        match decision {
             Some(forcer::Decision::Force(given_up)) => return Ok(Some(given_up)),
             Some(forcer::Decision::MayHaveQuorum) => tracing::error!(
                 "ignoring --force-new-cluster, because the listed members may still have a quorum; remove the flag. If they \
                  have lost their data, start them on empty disks first, or list only this member"
             ),
             Some(forcer::Decision::DeferTo(name)) => tracing::warn!(
-                "ignoring --force-new-cluster, because {name:?} is in a forced cluster already, or has the flag and a longer log; remove the flag. If no cluster serves afterwards, force one member with only itself in its list"
+                "ignoring --force-new-cluster, because {name:?} is in a forced cluster already, or has a longer log; remove the flag. If no cluster serves afterwards, restart that member with the flag, or force one member with only itself in its list"
             ),
             None => {
                 sleep(PAUSE_MAX / 4).await;

@@ -96,6 +96,7 @@ pub(super) fn open(
             return Err(StartError::Rejoins(Owner {
                 cluster_id: identity.cluster_id,
                 member_id: identity.member_id,
+                is_removed: false,
             }));
         }
         opened => opened?,

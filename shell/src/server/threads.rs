@@ -225,10 +225,14 @@ fn report_stop(member_id: u64, reason: Stop) -> Stopped {
             );
             return Stopped::Resumes;
         }
-        Stop::Retired { cluster_id } => {
+        Stop::Retired {
+            cluster_id,
+            is_removed,
+        } => {
             return Stopped::Rejoins(Owner {
                 cluster_id,
                 member_id,
+                is_removed,
             });
         }
         Stop::Removed => {

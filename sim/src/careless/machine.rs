@@ -99,6 +99,7 @@ impl Volume {
         let owner = Owner {
             cluster_id: id("cluster"),
             member_id: id(&url(machine)),
+            is_removed: false,
         };
         let mut volume = Self::new(owner, None, rng);
         volume.disk.open().expect(INTACT);

@@ -218,7 +218,7 @@ impl Machines<'_> {
             Arrival::Question(call, question) => {
                 let answer = match &mut process.role {
                     Role::Joining(joiner, _) => joiner.answer(&question),
-                    Role::Forcing(forcer) => forcer.answer(),
+                    Role::Forcing(forcer) => forcer.answer(&question),
                     Role::Member(member) => member.answer(&question),
                 };
                 self.handle(at, Input::Question(Question::clone(&question).into()));

@@ -71,7 +71,10 @@ impl Machines<'_> {
         (own.history.cluster_id, own.list) = (volume.owner.cluster_id, member_list(&machine.flags));
         own.has_yielded = volume.yielded.is_some();
         own.member = self.address(at);
-        self.begin(at, Role::Forcing(Forcer::new(own, self.now).into()));
+        self.begin(
+            at,
+            Role::Forcing(Forcer::new(own, self.now, ELECTION_TIMEOUT).into()),
+        );
     }
 
     fn address(&self, at: usize) -> Address {
@@ -219,6 +222,7 @@ impl Machines<'_> {
                         let owner = Owner {
                             cluster_id: cluster.id,
                             member_id: machine.joining_id.take().expect("it has asked with one"),
+                            is_removed: false,
                         };
                         let words = format!("  machine {at} becomes {owner:x?}");
                         machine.volume = Some(Volume::new(owner, Some(cluster), &mut self.rng));
@@ -311,9 +315,13 @@ impl Machines<'_> {
                 self.tell(format!("  machine {at} loads a snapshot"));
                 self.start_process(at);
             }
-            Output::Stop(Stop::Retired { cluster_id }) => {
+            Output::Stop(Stop::Retired {
+                cluster_id,
+                is_removed,
+            }) => {
                 let former = Owner {
                     cluster_id,
+                    is_removed,
                     ..volume.owner
                 };
                 machine.end_process();

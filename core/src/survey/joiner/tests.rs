@@ -145,6 +145,7 @@ fn old_data_are_given_up_only_after_their_cluster_has_removed_their_member() {
         Some(Owner {
             cluster_id: 7,
             member_id: 9,
+            is_removed: false,
         }),
     );
     assert_eq!(
@@ -217,6 +218,29 @@ fn of_several_clusters_only_the_winner_is_asked_for_admission() {
             decision == Decision::Wait(Obstacle::SeveralClusters),
             winner.is_none()
         );
+    }
+}
+
+#[test]
+fn an_unlisted_caller_is_joined_only_if_all_listed_members_are_in_no_cluster() {
+    let running = standing(1, "bcx", "abc");
+    let all_empty = answers(&[empty("b", 2), empty("c", 3)]);
+    for caller in [forced(&running, 'x', "abc"), standing(2, "x", "abc")] {
+        for (listed, winner) in [
+            (vec![], None),
+            (answers(&[empty("b", 2)]), None),
+            (answers(&[empty("b", 2), empty("b", 2)]), None),
+            (
+                vec![may_add(&running), all_empty[1].clone()],
+                Some(&running),
+            ),
+            (all_empty.clone(), Some(&caller)),
+        ] {
+            let mut joiner = joiner("a", 1, None);
+            round_with(&mut joiner, &[listed, vec![may_add(&caller)]].concat());
+            let addressee = begin(&mut joiner, LATE).details.addressee;
+            assert_eq!(addressee, winner.map(|it| it.history));
+        }
     }
 }
 

@@ -1,6 +1,7 @@
 //! Operators' mistakes that would leave two clusters, or give up acknowledged writes.
 
 mod late_forces;
+mod stale_members;
 mod unused_clusters;
 
 use std::fs;

@@ -178,6 +178,14 @@ impl<S: Site> Healthy<'_, '_, S> {
         let restarted = self.operator.pick(&self.machines);
         self.operator.restart(restarted);
         self.operator.pass(4);
+        // The copy gets the list of production back, and calls a member that has just lost its disk.
+        if misdirected.is_none() && restarted != victim {
+            let usual = flags(victim, &self.machines);
+            self.operator.start_with(PRODUCTION_MACHINES, usual);
+            self.replace_disk(restarted);
+            self.operator.pass(8);
+            self.operator.stop(PRODUCTION_MACHINES);
+        }
     }
 
     /// Another cluster's member has the address of one that is down.

@@ -169,6 +169,7 @@ impl Machine {
         if let Some(former) = self.owner.replace(Some(Owner {
             cluster_id: joined.id,
             member_id,
+            is_removed: false,
         })) {
             fleet.outer.sometimes.saw(Situation::ManagedRejoined);
             fleet.cluster.destroy(former.member_id);

@@ -157,7 +157,7 @@ impl Member {
                 .drop_out
                 .handle_outlook(&self.cx, term, outlook);
             if self.cluster.drop_out.may_be_replaced(&self.cx) {
-                self.retire_if_managed();
+                self.retire_if_managed(false);
             }
         }
     }

@@ -75,7 +75,12 @@ impl Member {
         {
             Some(Action::Yield(yielded)) => self.withdraw(yielded),
             Some(Action::Resume) => return self.stop(Stop::Resumes),
-            Some(Action::Retire(cluster_id)) => return self.stop(Stop::Retired { cluster_id }),
+            Some(Action::Retire(cluster_id)) => {
+                return self.stop(Stop::Retired {
+                    cluster_id,
+                    is_removed: true,
+                });
+            }
             Some(Action::Propose(history)) if !self.is_stopped => {
                 let request = Request::NewHistory(history);
                 self.requests
@@ -131,7 +136,7 @@ impl Member {
         let is_due = (!self.is_stopped || self.cluster.survey.has_yielded())
             && self.cluster.survey.poll(&mut self.cx);
         if is_due && !self.is_stopped && self.cluster.corruption_check.is_confirmed() {
-            self.retire_if_managed();
+            self.retire_if_managed(false);
         }
     }
 
@@ -148,20 +153,23 @@ impl Member {
                 .cluster
                 .member_discovery
                 .is_removed(&self.cx, is_raft_leader, may_be_forked)
-            && !self.retire_if_managed()
+            && !self.retire_if_managed(true)
         {
             self.stop(Stop::Removed);
         }
     }
 
     /// Returns whether this member is in the state `auto`, and so will rejoin its cluster under a new id.
-    pub(in crate::member) fn retire_if_managed(&mut self) -> bool {
+    pub(in crate::member) fn retire_if_managed(&mut self, is_removed: bool) -> bool {
         let (is_managed, cluster_id) = (
             !own_list(&self.cx).is_empty(),
             self.cx.config.survey.cluster_id,
         );
         if is_managed {
-            self.stop(Stop::Retired { cluster_id });
+            self.stop(Stop::Retired {
+                cluster_id,
+                is_removed,
+            });
         }
         is_managed
     }
