@@ -40,9 +40,12 @@ pub struct Details {
     /// The sender is empty, and an existing cluster lists it.
     #[prost(bool, tag = "4")]
     pub is_expected: bool,
-    /// The id under which the sender was a member, if it has old data because its cluster has removed that id.
+    /// The member id of the sender's old data, if it has any that it cannot use.
     #[prost(fixed64, optional, tag = "5")]
-    pub removed_id: Option<u64>,
+    pub former_id: Option<u64>,
+    /// Its cluster has removed that id.
+    #[prost(bool, tag = "6")]
+    pub is_removed: bool,
 }
 
 /// A member and its cluster, as that member knows them.

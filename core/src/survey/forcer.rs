@@ -80,16 +80,10 @@ impl Forcer {
 
     /// Answers another process. A call is not verified, but it can only prevent a force.
     pub fn answer(&mut self, question: &Question) -> Answer {
-        let caller = question.details.standing.as_ref();
-        if let Some(caller) = caller.filter(|it| it.history == self.own.history && !it.has_yielded)
+        if let Some(caller) = &question.details.standing
             && self.callers_objection.is_none()
         {
-            self.callers_objection = match caller.has_leader {
-                true => Some(Decision::MayHaveQuorum),
-                false => {
-                    (self.is_behind(caller)).then(|| Decision::DeferTo(caller.member.name.clone()))
-                }
-            };
+            self.callers_objection = self.objection_of_caller(caller);
         }
         let cluster = ClusterDescription {
             id: self.own.history.cluster_id,
@@ -127,9 +121,13 @@ impl Forcer {
             let Some(name) = self.listed_name(url, answer) else {
                 continue;
             };
-            let is_removed = |it: &Address| Some(it.id) == answer.details.removed_id;
-            if self.own.members.iter().any(is_removed) {
-                return Some(Decision::MayHaveQuorum);
+            match (&answer.response, answer.details.former_id) {
+                // Release 0.2.0 does not say whether its disk has failed or its member was removed.
+                (JoinResponse::HasOldData(_), None) => continue,
+                (_, Some(id)) if self.has_missed(id, answer.details.is_removed) => {
+                    return Some(Decision::MayHaveQuorum);
+                }
+                _ => {}
             }
             silent.remove(name);
             let has_data = matches!(answer.response, JoinResponse::Member(..));
@@ -174,6 +172,27 @@ impl Forcer {
                 Some(Decision::DeferTo(other.member.name.clone()))
             }
             _ => None,
+        }
+    }
+
+    /// A cluster that lists this member may have gone on in another history. A drill lists only itself.
+    fn objection_of_caller(&self, caller: &Standing) -> Option<Decision> {
+        let has_claim = caller.history == self.own.history
+            || caller.addresses().any(|it| self.own.member.is(it));
+        match caller.has_leader {
+            _ if caller.has_yielded => None,
+            true => has_claim.then_some(Decision::MayHaveQuorum),
+            false => {
+                (self.is_behind(caller)).then(|| Decision::DeferTo(caller.member.name.clone()))
+            }
+        }
+    }
+
+    /// Whether this member has missed the addition of the member `id`, or its removal.
+    fn has_missed(&self, id: u64, is_removed: bool) -> bool {
+        match self.own.members.iter().any(|it| it.id == id) {
+            true => is_removed,
+            false => !self.own.removed.contains(&id),
         }
     }
 

@@ -152,10 +152,8 @@ impl Joiner {
         let details = Details {
             is_listening: self.listens_until.is_some(),
             is_expected: !self.callers.is_empty(),
-            removed_id: self
-                .former
-                .filter(|it| it.is_removed)
-                .map(|it| it.member_id),
+            former_id: self.former.map(|it| it.member_id),
+            is_removed: self.former.is_some_and(|it| it.is_removed),
             ..Details::default()
         };
         if self.former.is_some() {
@@ -210,34 +208,37 @@ impl Joiner {
 
     /// The answers of the members that may be joined.
     ///
-    /// One that is known only because it has called may be a drill with the list of its original. It needs the same list, and
-    /// every listed member must have answered that it is in no cluster.
+    /// One that is known only because it has called may be a drill with the list of its original. It needs the same list, must
+    /// not have the name of a listed member, and counts only after its original has had the time to call too.
     fn trusted<'a>(&self, answers: &'a [(String, Answer)]) -> Vec<&'a (String, Answer)> {
         let list = MemberList(&self.list);
-        let is_in_no_cluster = |name: &str| {
-            let urls = list.urls_of(name);
-            answers.iter().any(|(url, it)| {
-                urls.contains(url)
-                    && match &it.response {
-                        JoinResponse::Empty { name: it, .. } | JoinResponse::HasOldData(it) => {
-                            it == name
-                        }
-                        JoinResponse::Member(..) => it
-                            .details
-                            .standing
-                            .as_ref()
-                            .is_some_and(|it| it.has_yielded),
-                    }
-            })
-        };
-        let mut others = list.names().into_iter().filter(|it| *it != self.name);
-        let takes_callers = others.all(is_in_no_cluster);
+        let takes_callers = self.listens_until.is_none() && self.is_list_vacant(answers);
+        let may_move_here =
+            |it: &Standing| it.list == self.list && !list.names().contains(&*it.member.name);
         Vec::from_iter(answers.iter().filter(|(url, answer)| {
             let standing = answer.details.standing.as_ref();
             list.entries().any(|it| it.1 == url)
                 || self.discovered.contains(url)
-                || takes_callers && standing.is_some_and(|it| it.is_at(url) && it.list == self.list)
+                || takes_callers && standing.is_some_and(|it| it.is_at(url) && may_move_here(it))
         }))
+    }
+
+    /// Whether every other listed member has answered that it is in no cluster.
+    fn is_list_vacant(&self, answers: &[(String, Answer)]) -> bool {
+        let list = MemberList(&self.list);
+        let is_vacant = |name: &str, answer: &Answer| match &answer.response {
+            JoinResponse::Empty { name: it, .. } | JoinResponse::HasOldData(it) => it == name,
+            JoinResponse::Member(..) => {
+                (answer.details.standing.as_ref()).is_some_and(|it| it.has_yielded)
+            }
+        };
+        let mut others = list.names().into_iter().filter(|it| *it != self.name);
+        others.all(|name| {
+            let urls = list.urls_of(name);
+            answers
+                .iter()
+                .any(|(url, it)| urls.contains(url) && is_vacant(name, it))
+        })
     }
 
     /// The most useful answer from the one cluster that this process may join, or `None` if no member has answered.
@@ -262,6 +263,11 @@ impl Joiner {
             })
         }));
         let all = Vec::from_iter(candidates.iter().filter_map(|it| it.standing));
+        // Among unlisted clusters, a forced one may be a drill, so a force does not make it the winner.
+        let differ = |one: &&Standing| all.iter().any(|it| it.history.differs_from(one.history));
+        if all.iter().any(differ) && self.is_list_vacant(answers) {
+            return Err(Obstacle::SeveralClusters);
+        }
         let is_beaten = |one: &Standing| all.iter().any(|other| must_yield(one, other).is_some());
         candidates.retain(|it| !it.standing.is_some_and(is_beaten));
         if let Some(winner) = self.winner(&candidates)? {

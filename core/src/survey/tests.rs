@@ -374,7 +374,7 @@ fn of_two_survivors_with_the_flag_the_one_with_the_longer_log_is_forced() {
 }
 
 #[test]
-fn a_member_is_not_forced_if_its_own_history_calls_with_a_leader_or_a_longer_log() {
+fn a_member_is_not_forced_if_its_cluster_calls_with_a_leader_or_a_longer_log() {
     let current = standing(1, "xay", "axy");
     let leaderless = Standing {
         has_leader: false,
@@ -402,6 +402,8 @@ fn a_member_is_not_forced_if_its_own_history_calls_with_a_leader_or_a_longer_log
             defer,
         ),
         (leaderless, "abc", force.clone()),
+        (forced(&current, 'x', "axy"), "abc", Decision::MayHaveQuorum),
+        (standing(2, "xy", "axy"), "abc", Decision::MayHaveQuorum),
         // A drill calls the members that it has left.
         (forced(&current, 'x', "x"), "abc", force.clone()),
         (current, "a", force),
@@ -416,19 +418,35 @@ fn a_member_is_not_forced_if_its_own_history_calls_with_a_leader_or_a_longer_log
 }
 
 #[test]
-fn a_removal_that_a_member_has_missed_is_no_reason_to_force_it() {
-    let force = Decision::Force(Vec::new());
-    for (removed_id, expected) in [
-        (Some('b'.into()), Decision::MayHaveQuorum),
-        // That id is not in the membership any more.
-        (Some(7), force.clone()),
-        (None, force),
+fn old_data_count_as_lost_only_if_the_forcer_knows_what_became_of_their_member() {
+    for (former_id, is_removed, is_forced) in [
+        (Some('b'.into()), false, true),
+        (Some('b'.into()), true, false),
+        (Some(7), true, true),
+        (Some(8), true, false),
+        (Some(8), false, false),
+        (None, false, false),
     ] {
         let mut answers = empty(&[("B", "b"), ("C", "c")], "abc");
-        answers[0].1.response = JoinResponse::HasOldData("b".into());
-        answers[0].1.details.removed_id = removed_id;
-        let decision = about_to_force("abc", "abc", 9).end_round(LISTENED, &answers);
-        assert_eq!(decision, Some(expected));
+        answers[0].1 = Answer {
+            response: JoinResponse::HasOldData("b".into()),
+            details: Details {
+                former_id,
+                is_removed,
+                ..Details::default()
+            },
+        };
+        let own = Standing {
+            removed: vec![7],
+            ..standing(1, "abc", "abc")
+        };
+        let forcer = Forcer::new(own, Duration::ZERO, ELECTION_TIMEOUT);
+        let decision = forcer.end_round(Duration::from_secs(10), &answers);
+        assert_eq!(
+            matches!(decision, Some(Decision::Force(_))),
+            is_forced,
+            "{former_id:?} {is_removed}"
+        );
     }
 }
 

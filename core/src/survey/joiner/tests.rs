@@ -245,6 +245,27 @@ fn an_unlisted_caller_is_joined_only_if_all_listed_members_are_in_no_cluster() {
 }
 
 #[test]
+fn a_caller_that_may_be_a_drill_is_not_joined_although_all_listed_members_are_empty() {
+    let moving = standing(1, "yx", "abc");
+    let drill = forced(&moving, 'x', "abc");
+    let mut copy = drill.clone();
+    copy.member.name = "b".into();
+    for (now, callers, obstacle) in [
+        (Duration::ZERO, vec![&drill], Obstacle::Expected),
+        (LATE, vec![&drill, &moving], Obstacle::SeveralClusters),
+        (LATE, vec![&copy], Obstacle::Expected),
+    ] {
+        let mut joiner = joiner("a", 1, None);
+        let mut question = begin(&mut joiner, now);
+        question.details = details(callers[0]);
+        joiner.answer(&question);
+        let mut all = answers(&[empty("b", 2), empty("c", 3)]);
+        all.extend(callers.into_iter().map(may_add));
+        assert_eq!(joiner.end_round(&all, true), Decision::Wait(obstacle));
+    }
+}
+
+#[test]
 fn a_process_that_advertises_another_address_asks_nobody() {
     let mut copy = joiner("a", 1, None);
     assert!(copy.begin_round(LATE, LIST, &["X".into()]).1.is_empty());
