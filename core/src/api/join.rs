@@ -138,7 +138,7 @@ pub enum Obstacle {
     Backups,
     /// All listed members are empty, but an existing cluster lists one of them.
     Expected,
-    /// The listed members are in several clusters, and none of those has won.
+    /// The listed members or the callers are in several clusters, and none of those has won.
     SeveralClusters,
 }
 

@@ -177,11 +177,16 @@ impl Forcer {
 
     /// A cluster that lists this member may have gone on in another history. A drill lists only itself.
     fn objection_of_caller(&self, caller: &Standing) -> Option<Decision> {
-        let has_claim = caller.history == self.own.history
-            || caller.addresses().any(|it| self.own.member.is(it));
-        match caller.has_leader {
+        let lists_this = caller.addresses().any(|it| self.own.member.is(it));
+        // A listed member is asked, and its answer has the forks that tell which history is the later one.
+        let is_listed = self.list().entries().any(|it| caller.member.is(it));
+        let may_have_gone_on = match caller.history == self.own.history {
+            true => caller.has_leader,
+            false => lists_this && (caller.has_leader || !is_listed),
+        };
+        match may_have_gone_on {
             _ if caller.has_yielded => None,
-            true => has_claim.then_some(Decision::MayHaveQuorum),
+            true => Some(Decision::MayHaveQuorum),
             false => {
                 (self.is_behind(caller)).then(|| Decision::DeferTo(caller.member.name.clone()))
             }

@@ -65,7 +65,8 @@ pub struct Joiner {
     /// The peer URLs of the cluster's members. A stale list may lack the leader.
     discovered: BTreeSet<String>,
     /// The peer URLs of the members that have called and list this process, until they answer that they no longer do.
-    callers: BTreeSet<String>,
+    /// Each has the history that its last call named.
+    callers: BTreeMap<String, History>,
     /// Until when this process listens for such calls.
     listens_until: Option<Duration>,
     is_round_void: bool,
@@ -101,7 +102,7 @@ impl Joiner {
             addressee: None,
             proposed: BTreeMap::new(),
             discovered: BTreeSet::new(),
-            callers: BTreeSet::new(),
+            callers: BTreeMap::new(),
             listens_until: Some(now + LISTEN_TIMEOUTS * election_timeout),
             is_round_void: false,
         }
@@ -130,7 +131,8 @@ impl Joiner {
             intent: self.intent,
             obstacle: None,
         };
-        let mut urls = &self.discovered | &self.callers;
+        let mut urls = self.discovered.clone();
+        urls.extend(self.callers.keys().cloned());
         urls.extend(MemberList(list).entries().map(|(_, url)| url.to_owned()));
         urls.retain(|it| !request.peer_urls.is_empty() && !request.peer_urls.contains(it));
         let details = Details {
@@ -147,7 +149,8 @@ impl Joiner {
             let room = CALLERS_MAX.saturating_sub(self.callers.len());
             let urls = caller.member.peer_urls.iter();
             let urls = urls.filter(|it| !self.own_urls.contains(it)).take(room);
-            self.callers.extend(urls.cloned());
+            self.callers
+                .extend(urls.map(|it| (it.clone(), caller.history)));
         }
         let details = Details {
             is_listening: self.listens_until.is_some(),
@@ -263,8 +266,13 @@ impl Joiner {
             })
         }));
         let all = Vec::from_iter(candidates.iter().filter_map(|it| it.standing));
-        // Among unlisted clusters, a forced one may be a drill, so a force does not make it the winner.
-        let differ = |one: &&Standing| all.iter().any(|it| it.history.differs_from(one.history));
+        // Among unlisted clusters, a forced one may be a drill. Neither its force nor the silence of the other makes it the winner.
+        let silent =
+            (self.callers.iter()).filter(|(url, _)| answers.iter().all(|it| it.0 != **url));
+        let histories = silent
+            .map(|it| *it.1)
+            .chain(all.iter().map(|it| it.history));
+        let differ = |one: &&Standing| histories.clone().any(|it| it.differs_from(one.history));
         if all.iter().any(differ) && self.is_list_vacant(answers) {
             return Err(Obstacle::SeveralClusters);
         }

@@ -404,6 +404,14 @@ fn a_member_is_not_forced_if_its_cluster_calls_with_a_leader_or_a_longer_log() {
         (leaderless, "abc", force.clone()),
         (forced(&current, 'x', "axy"), "abc", Decision::MayHaveQuorum),
         (standing(2, "xy", "axy"), "abc", Decision::MayHaveQuorum),
+        (
+            Standing {
+                has_leader: false,
+                ..forced(&current, 'x', "axy")
+            },
+            "abc",
+            Decision::MayHaveQuorum,
+        ),
         // A drill calls the members that it has left.
         (forced(&current, 'x', "x"), "abc", force.clone()),
         (current, "a", force),

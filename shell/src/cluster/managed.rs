@@ -96,8 +96,9 @@ pub(crate) async fn confirm_forcing(
         match decision {
             Some(forcer::Decision::Force(given_up)) => return Ok(Some(given_up)),
             Some(forcer::Decision::MayHaveQuorum) => tracing::error!(
-                "ignoring --force-new-cluster, because the listed members may still have a quorum; remove the flag. If they \
-                 have lost their data, start them on empty disks first, or list only this member"
+                "ignoring --force-new-cluster, because the listed members may still have a quorum, or a cluster that lists this \
+                 member has called; remove the flag. If they have lost their data, start them on empty disks and stop any \
+                 drill first, or list only this member"
             ),
             Some(forcer::Decision::DeferTo(name)) => tracing::warn!(
                 "ignoring --force-new-cluster, because {name:?} is in a forced cluster already, or has a longer log; remove the flag. If no cluster serves afterwards, restart that member with the flag, or force one member with only itself in its list"

@@ -250,17 +250,23 @@ fn a_caller_that_may_be_a_drill_is_not_joined_although_all_listed_members_are_em
     let drill = forced(&moving, 'x', "abc");
     let mut copy = drill.clone();
     copy.member.name = "b".into();
-    for (now, callers, obstacle) in [
-        (Duration::ZERO, vec![&drill], Obstacle::Expected),
-        (LATE, vec![&drill, &moving], Obstacle::SeveralClusters),
-        (LATE, vec![&copy], Obstacle::Expected),
+    for (now, caller, answering, obstacle) in [
+        (Duration::ZERO, &drill, vec![&drill], Obstacle::Expected),
+        (
+            LATE,
+            &drill,
+            vec![&drill, &moving],
+            Obstacle::SeveralClusters,
+        ),
+        (LATE, &moving, vec![&drill], Obstacle::SeveralClusters),
+        (LATE, &copy, vec![&copy], Obstacle::Expected),
     ] {
         let mut joiner = joiner("a", 1, None);
         let mut question = begin(&mut joiner, now);
-        question.details = details(callers[0]);
+        question.details = details(caller);
         joiner.answer(&question);
         let mut all = answers(&[empty("b", 2), empty("c", 3)]);
-        all.extend(callers.into_iter().map(may_add));
+        all.extend(answering.into_iter().map(may_add));
         assert_eq!(joiner.end_round(&all, true), Decision::Wait(obstacle));
     }
 }
