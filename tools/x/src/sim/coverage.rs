@@ -1,4 +1,5 @@
-//! Implements `cargo x sim coverage [SEEDS]`, which reports the regions of `core/` and `shell/disk/` that seeds execute.
+//! Implements `cargo x sim coverage [SEEDS]`, which reports the regions of `core/` and `shell/disk/` that the simulator
+//! executes in ordinary seeds, in as many seeds of the careless operator, and in the scenarios.
 //! It uses LLVM's source-based coverage. Test code is not compiled, so it does not count.
 
 use std::fs;
@@ -34,12 +35,15 @@ pub(super) fn report(arguments: &[String]) -> Outcome {
     .run()?;
     // The folder is missing if nothing had to be built.
     let _ = fs::remove_dir_all(&profiles);
-    Child::new(
-        at_root(PROGRAM).display().to_string(),
-        &format!("--from 1 --seeds {seeds}"),
-    )
-    .variable("LLVM_PROFILE_FILE", format!("{profiles}/%4m.profraw"))
-    .run()?;
+    for workload in [
+        format!("--from 1 --seeds {seeds}"),
+        format!("--from 1 --seeds {seeds} --set careless_mistakes=8"),
+        "scenario all --quick".into(),
+    ] {
+        Child::new(at_root(PROGRAM).display().to_string(), &workload)
+            .variable("LLVM_PROFILE_FILE", format!("{profiles}/%4m.profraw"))
+            .run()?;
+    }
     let merged = format!("{FOLDER}/merged.profdata");
     Child::new(
         format!("{llvm}/llvm-profdata"),
@@ -67,12 +71,12 @@ pub(super) fn report(arguments: &[String]) -> Outcome {
     let permille = 1000 * (all - missed) / all;
     let percent = |permille| format!("{}.{}%", permille / 10, permille % 10);
     println!(
-        "{seeds} seeds execute {} of the regions; see {FOLDER}/html/index.html",
+        "{seeds} seeds of each kind and the scenarios execute {} of the regions; see {FOLDER}/html/index.html",
         percent(permille)
     );
     match seeds >= SEEDS && permille < PERMILLE_MIN {
         true => Err(Failure::new(format!(
-            "the seeds must execute {}; add a workload or a fault, or delete the dead code",
+            "they must execute {}; add a workload or a fault, or delete the dead code",
             percent(PERMILLE_MIN)
         ))),
         false => Ok(()),
