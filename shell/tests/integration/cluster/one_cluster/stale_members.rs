@@ -8,6 +8,20 @@ fn list<'a>(members: impl IntoIterator<Item = &'a ServerProcess>) -> String {
     Vec::from_iter(members.into_iter().map(only)).join(",")
 }
 
+async fn remove(member: &ServerProcess, through: &ServerProcess) {
+    let id = identity_of(member).member_id;
+    eventually("a removal", async || {
+        let mut client = through.connect().await.cluster;
+        let result = client.member_remove(MemberRemoveRequest { id }).await;
+        match result.map_err(status_text) {
+            Err(error) if !error.contains("member not found") => Err(error),
+            _ => Ok(()),
+        }
+    })
+    .await;
+    logs(member, "giving up this member id").await;
+}
+
 /// The first member keeps its old list and a forgotten flag, and is down while the next two are replaced. Those are then
 /// either empty, or all that the first one can reach.
 async fn a_member_that_has_missed_a_move_is_not_forced(are_wiped: bool) {
@@ -36,30 +50,16 @@ async fn a_member_that_has_missed_a_move_is_not_forced(are_wiped: bool) {
     d.start();
     e.start();
     set_list(&new);
-    for member in [&*b, c] {
-        let id = identity_of(member).member_id;
-        // A member that is still listed would rejoin.
-        eventually("the new list", async || {
-            let desired = &status(d, "").1["desired_members"];
-            (desired.as_array().map(Vec::len) == Some(3))
-                .then_some(())
-                .ok_or(desired.to_string())
-        })
-        .await;
-        eventually("a removal", async || {
-            let mut client = d.connect().await.cluster;
-            match client
-                .member_remove(MemberRemoveRequest { id })
-                .await
-                .map_err(status_text)
-            {
-                Err(error) if !error.contains("member not found") => Err(error),
-                _ => Ok(()),
-            }
-        })
-        .await;
-        logs(member, "giving up this member id").await;
-    }
+    // A member that is still listed would rejoin.
+    eventually("the new list", async || {
+        let desired = &status(d, "").1["desired_members"];
+        (desired.as_array().map(Vec::len) == Some(3))
+            .then_some(())
+            .ok_or(desired.to_string())
+    })
+    .await;
+    remove(b, d).await;
+    remove(c, d).await;
     writes(d, "after").await;
     if are_wiped {
         for member in [b, c] {
