@@ -76,7 +76,7 @@ pub(super) fn report(arguments: &[String]) -> Outcome {
     );
     match seeds >= SEEDS && permille < PERMILLE_MIN {
         true => Err(Failure::new(format!(
-            "they must execute {}; add a workload or a fault, or delete the dead code",
+            "the simulator must execute {} of the regions; add a workload or a fault, or delete the dead code",
             percent(PERMILLE_MIN)
         ))),
         false => Ok(()),

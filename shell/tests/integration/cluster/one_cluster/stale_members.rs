@@ -26,7 +26,7 @@ async fn remove(member: &ServerProcess, through: &ServerProcess) {
 /// either empty, or all that the first one can reach.
 async fn a_member_that_has_missed_a_move_is_not_forced(are_wiped: bool) {
     let mut cluster = managed(5, &[]);
-    let (old, all) = (list(&cluster.members[..3]), list(&cluster.members));
+    let (old, all) = (list(&cluster.members[..3]), cluster.initial_cluster());
     let new = list([0, 3, 4].map(|at| &cluster.members[at]));
     let file = cluster.members[1].data_dir().with_file_name("list");
     let set_list = |list: &str| {
@@ -121,7 +121,7 @@ async fn a_member_is_not_forced_beside_a_survivor_with_later_writes() {
 async fn a_new_disk_does_not_join_a_drill_that_has_the_list_of_production() {
     let mut cluster = managed(3, &[]);
     cluster.start();
-    let all = list(&cluster.members);
+    let all = cluster.initial_cluster();
     let [a, b, replaced] = &mut cluster.members[..] else {
         unreachable!("there are three")
     };
