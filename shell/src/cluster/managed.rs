@@ -86,9 +86,7 @@ pub(crate) async fn confirm_forcing(
     let (forcer, began) = (Rc::new(RefCell::new(forcer)), Instant::now());
     let answering = Rc::clone(&forcer);
     serve(config, dialer, move |it| answering.borrow_mut().answer(it))?;
-    tracing::info!(
-        "--force-new-cluster: asking the listed members for up to ten seconds whether they have data"
-    );
+    tracing::info!("--force-new-cluster: asking the listed members whether they have data");
     loop {
         let question = forcer.borrow().question();
         let round = join::ask_all(question, dialer, config.election_timeout, |_| true).await;
@@ -96,9 +94,9 @@ pub(crate) async fn confirm_forcing(
         match decision {
             Some(forcer::Decision::Force(given_up)) => return Ok(Some(given_up)),
             Some(forcer::Decision::MayHaveQuorum) => tracing::error!(
-                "ignoring --force-new-cluster, because the listed members may still have a quorum, or a cluster that lists this \
-                 member has called; remove the flag. If they have lost their data, start them on empty disks and stop any \
-                 drill first, or list only this member"
+                "ignoring --force-new-cluster, because the listed members may still have a quorum, one of them has the data \
+                 of a removed or unknown member, or a cluster that lists this member has called; remove the flag. If \
+                 they have lost their data, start them on empty disks and stop any drill first, or list only this member"
             ),
             Some(forcer::Decision::DeferTo(name)) => tracing::warn!(
                 "ignoring --force-new-cluster, because {name:?} is in a forced cluster already, or has a longer log; remove the flag. If no cluster serves afterwards, restart that member with the flag, or force one member with only itself in its list"

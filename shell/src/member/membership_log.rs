@@ -153,7 +153,7 @@ pub(crate) fn explain(obstacle: Obstacle) -> &'static str {
             "all listed members are empty, but an existing cluster has called one of them, so they do not bootstrap; list the old and the new members together on all of them. If that cluster is a drill or another one, take these members off its list, and if it is gone, restart them"
         }
         Obstacle::SeveralClusters => {
-            "the listed members are in several clusters, or several have called, and it cannot tell which one to join; run `metastore status` on them. If one is a drill or is gone, stop it and then restart this member"
+            "the listed members are in several clusters, or several have called, and it cannot tell which one to join; run `metastore status` on them. If one is a drill, stop it. Once only one cluster is left, restart this member"
         }
         Obstacle::Backups => {
             "all members are empty, but not all have confirmed that --backup-url has no backups; if this persists, stop one member, run `metastore snapshot restore` for it alone and start it, or set --bootstrap-despite-backups on all to begin with an empty store"

@@ -232,7 +232,7 @@ async fn a_waiting_member_exits_when_its_directory_is_filled_or_replaced() {
     for (flags, wait, is_replaced) in [
         (&[][..], "this member is waiting", true),
         (&[], "this member is waiting", false),
-        (&["--force-new-cluster"], "for up to ten seconds", true),
+        (&["--force-new-cluster"], "whether they have data", true),
     ] {
         if !is_replaced {
             member.wipe();
