@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use metastore_proto::etcdserverpb::{CompactionRequest, PutRequest};
@@ -142,6 +142,8 @@ struct Cluster {
     corruption_cleared: Vec<u64>,
     /// The learners that leaders have promoted without a request.
     promoted: Vec<u64>,
+    /// The questions of the survey, as sender and URL.
+    asked: BTreeSet<(u64, String)>,
     /// The chunks of each snapshot that arrived.
     snapshots: BTreeMap<u64, Vec<u64>>,
     /// Whether forwarded requests and their results are lost.
@@ -218,6 +220,7 @@ impl Cluster {
             corrupt: Vec::new(),
             corruption_cleared: Vec::new(),
             promoted: Vec::new(),
+            asked: BTreeSet::new(),
             snapshots: BTreeMap::new(),
             slow: false,
             waiting_chunks: VecDeque::new(),
@@ -350,7 +353,8 @@ impl Cluster {
         while let Some(output) = self.members.get_mut(&id).and_then(Member::poll_output) {
             busy = true;
             match output {
-                Output::Login { .. } | Output::AttributesPublished | Output::Ask { .. } => {}
+                Output::Login { .. } | Output::AttributesPublished => {}
+                Output::Ask { urls, .. } => self.asked.extend(urls.into_iter().map(|it| (id, it))),
                 Output::Disk(DiskOp::Write {
                     ticket, records, ..
                 }) => {

@@ -1,6 +1,8 @@
 //! Elections, writes, restarts and snapshots of a whole cluster.
 
 use super::*;
+use crate::api::command::MemberAttributes;
+use crate::member::cluster::attributes::AttributePublisher;
 
 #[test]
 fn a_single_member_leads_and_answers_within_microseconds() {
@@ -227,4 +229,22 @@ fn an_idle_cluster_wakes_only_for_its_heartbeats() {
     }
     // A minute has 600 heartbeats, each with two requests and two replies. The other messages are periodic checks.
     assert_eq!((wakeups, cluster.messages - before), (600, 2472));
+}
+
+#[test]
+fn attributes_are_proposed_only_with_a_leader_and_by_a_member_that_is_not_mute() {
+    for (size, is_mute, proposes) in [(1, false, true), (1, true, false), (3, false, false)] {
+        let mut cluster = Cluster::new(0);
+        cluster.start_with(MemberConfig {
+            attributes: Some(MemberAttributes {
+                member_id: 1,
+                ..MemberAttributes::default()
+            }),
+            ..settings(1, size, 0)
+        });
+        cluster.pass(Duration::from_secs(5));
+        let cx = &mut cluster.members.get_mut(&1).expect("it runs").cx;
+        let proposal = AttributePublisher::default().poll(cx, is_mute, true);
+        assert_eq!(proposal.is_some(), proposes, "{size}, {is_mute}");
+    }
 }

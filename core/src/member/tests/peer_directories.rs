@@ -248,3 +248,22 @@ fn a_forced_new_cluster_takes_the_directory_that_its_survivor_has_now() {
     );
     assert_eq!(cluster.lost_directory, [0_u64; 0]);
 }
+
+/// A member with keys believes a claim only when its sender calls, and others may connect before that.
+#[test]
+fn the_claim_that_a_member_had_another_directory_outlasts_other_handshakes() {
+    let mut cluster = Cluster::new(1);
+    cluster.pass(SETTLE);
+    cluster.put(1, 1, "k");
+    for from in [2, 3] {
+        let handshake = Input::Handshake {
+            from,
+            directory: from,
+            known: [(1, 99)].into(),
+        };
+        cluster.handle(1, handshake);
+    }
+    let member = &cluster.members[&1];
+    let claim = member.cluster.peer_directories.claim_of(&member.cx, 2);
+    assert!(matches!(claim, Some(Stop::LostDirectory { known: 99, .. })));
+}

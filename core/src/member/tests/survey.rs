@@ -95,6 +95,19 @@ fn a_forced_member_never_stops_asking_those_that_it_has_left() {
     }
 }
 
+/// The process at such an address may have been forced or restored, and may not call by itself.
+#[test]
+fn a_leader_asks_only_the_members_that_do_not_follow_it() {
+    let mut cluster = super::membership::three();
+    let leader = cluster.leader().expect("a leader");
+    let silent = leader % 3 + 1;
+    cluster.members.remove(&silent);
+    cluster.asked.clear();
+    cluster.pass(Duration::from_secs(5));
+    let url = format!("http://127.0.0.1:{silent}");
+    assert_eq!(cluster.asked, [(leader, url)].into());
+}
+
 #[test]
 fn a_member_that_a_force_has_left_is_told_of_its_removal_only_if_it_never_started() {
     for (name, expected) in [
