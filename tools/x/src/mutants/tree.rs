@@ -16,7 +16,7 @@ pub(crate) const MANIFEST: &str = "target/mutants/tree/sim/Cargo.toml";
 /// The binary has a name of its own, so that it can share the target directory and the dependencies of the simulator.
 const PROGRAM: &str = "\n[[bin]]\nname = \"mutants\"\npath = \"src/main.rs\"\n";
 /// What the simulator and the server are built from.
-const COPIED: &str = "Cargo.toml Cargo.lock benches core proto shell sim tools";
+const COPIED: &str = "Cargo.toml Cargo.lock benches core fuzz/harness proto shell sim tools";
 /// Limits on CPU seconds and on memory in KiB, because a mutant may loop or allocate forever. Both are many times what
 /// a seed needs.
 const LIMITS: &str = "ulimit -t 30; ulimit -v 4000000; ulimit -c 0";

@@ -1,6 +1,6 @@
 //! The hand-written seeds. A test verifies that each seed reaches the situation in its name.
 //!
-//! Each seed is stored as `corpus/TARGET/seed-NAME`, and its test reads and runs that file. After changing the input
+//! Each seed is stored as `fuzz/corpus/TARGET/seed-NAME`, and its test reads and runs that file. After changing the input
 //! types, run the tests with `WRITE_SEEDS=1` to regenerate the files.
 
 mod apply_vs_model;
@@ -22,7 +22,7 @@ where
     I: Encode + Arbitrary<'i> + Debug,
 {
     let path = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let path = path.join(format!("corpus/{target}/seed-{name}"));
+    let path = path.join(format!("../corpus/{target}/seed-{name}"));
     *bytes = encoded(input);
     if std::env::var_os("WRITE_SEEDS").is_some() {
         std::fs::write(&path, &*bytes).expect("the corpus can be written");
