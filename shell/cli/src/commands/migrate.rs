@@ -217,6 +217,7 @@ impl Migrate {
             "both sides are cluster {:x}; give the target other URLs, or restore it with another --initial-cluster-token",
             source.cluster_id
         );
+        preflight::check_endpoints(self, sides).await?;
         let leases = Leases::keep(sides.clone(), &beginning.metadata).await?;
         ensure!(
             (beginning.revision..=source.revision).contains(&target.revision)
@@ -271,10 +272,13 @@ async fn follow(
     is_told: &AtomicBool,
     is_bumped: bool,
 ) -> Result<()> {
-    say!(
-        "following the source; to cut over once the lag is below a second: kill -USR1 {}",
-        std::process::id()
-    );
+    match is_told.load(Ordering::Relaxed) {
+        true => say!("following the source until the lag is below a second"),
+        false => say!(
+            "following the source; to cut over once the lag is below a second: kill -USR1 {}",
+            std::process::id()
+        ),
+    }
     let mut compare_at = Instant::now();
     loop {
         member.iter_mut().try_for_each(|it| it.check_running())?;

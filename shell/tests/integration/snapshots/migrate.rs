@@ -329,6 +329,43 @@ async fn a_write_to_the_target_fails_the_cut_over_before_it_stops_the_source() {
 }
 
 #[tokio::test]
+async fn the_endpoints_of_each_side_must_be_of_one_cluster() {
+    let (folder, source) = (Folder::new(), started(&program_under_test(), &[]));
+    let (running, target) = Move::to(&folder, &source, &program_under_test()).await;
+    running.signal(Signal::INT);
+    running.ends(1, "the source is unchanged").await;
+    let other = started(&program_under_test(), &[]);
+    let [from, to, third] = [&source, &target, &other].map(ServerProcess::client_url);
+    for (flag, sides) in [
+        ("--to", format!("--from {from} --to {to},{third}")),
+        ("--to", format!("--from {from} --to {to},{from}")),
+        ("--from", format!("--from {from},{third} --to {to}")),
+    ] {
+        Move::with(
+            &folder,
+            &format!("migrate --cut-over --ignore quota {sides}"),
+        )
+        .ends(1, &format!("{flag} names two clusters"))
+        .await;
+    }
+    cluster::put(&source, "k", "1").await.unwrap();
+}
+
+#[tokio::test]
+#[ignore = "needs etcd and its tools"]
+async fn a_cut_over_that_would_disable_authentication_is_refused() {
+    let (folder, source) = (Folder::new(), started(&program_under_test(), &[]));
+    let (running, target) = Move::to(&folder, &source, &program_under_test()).await;
+    let enable = "user add root:r; user grant-role root root; auth enable";
+    folder.etcdctl(&target, "", enable).await;
+    running.signal(Signal::USR1);
+    running.says("--ignore auth").await;
+    running.says("the cut-over is refused").await;
+    folder.etcdctl(&source, "", enable).await;
+    running.cut_over().await;
+}
+
+#[tokio::test]
 async fn a_failure_during_the_cut_over_frees_the_source() {
     let (folder, source) = (Folder::new(), started(&program_under_test(), &[]));
     grant(&source, 1, 600).await;

@@ -114,7 +114,7 @@ async fn compare(replay: &mut Replay, is_bumped: bool) -> Result<()> {
 pub(super) async fn check_no_alarm(source: &Client) -> Result<()> {
     ensure!(
         !alarm(source, AlarmAction::Get).await?,
-        "the source has a CORRUPT alarm; if it is from an earlier cut-over and no client has moved, run `etcdctl alarm disarm` there"
+        "the source has a CORRUPT alarm; if an earlier cut-over has finished, stop the source and use the target; {UNDO}"
     );
     Ok(())
 }

@@ -2,15 +2,16 @@
 
 use std::collections::BTreeSet;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use metastore_client::{Client, ErrorKind};
 use metastore_proto::etcdserverpb::{
-    Compare, MemberListRequest, RangeRequest, StatusRequest, TxnRequest,
+    AuthStatusRequest, Compare, MemberListRequest, RangeRequest, StatusRequest, TxnRequest,
 };
 use metastore_proto::metastorepb::{MemberSettings, MemberStatus, OverviewRequest};
 use metastore_server::config::{Endpoint, Url};
 use metastore_server::tooling::certificate_names;
 
+use super::source_members::PROBE_TIMEOUT;
 use super::{Migrate, Sides};
 use crate::commands::connection::Credentials;
 
@@ -27,12 +28,53 @@ pub(super) enum Check {
     Quota,
     Certificates,
     Addresses,
+    Auth,
 }
 
 type Problems = BTreeSet<(Check, String)>;
 
+/// Fails if the endpoints of one side belong to different clusters. A client uses one endpoint at a time, so the others
+/// would miss the writes or the alarm.
+pub(super) async fn check_endpoints(flags: &Migrate, sides: &Sides) -> Result<()> {
+    for (flag, urls, credentials, side) in [
+        (
+            "--from",
+            Some(&flags.from),
+            &flags.credentials,
+            &sides.source,
+        ),
+        (
+            "--to",
+            flags.to.as_ref(),
+            &flags.target_credentials(),
+            &sides.target,
+        ),
+    ] {
+        let expected = side.header().await?.cluster_id;
+        for url in urls.iter().flat_map(|it| it.split(',')) {
+            let member = credentials.client(url)?;
+            let status = member.call_within(PROBE_TIMEOUT, &StatusRequest {}).await;
+            let Some(header) = status.ok().and_then(|it| it.header) else {
+                say!(
+                    "note: {url} in {flag} does not answer; make sure that it belongs to cluster {expected:x}"
+                );
+                continue;
+            };
+            ensure!(
+                header.cluster_id == expected,
+                "{flag} names two clusters: {} is in {expected:x}, and {url} in {:x}; correct that flag, or restore all members \
+                 of the target with the same --initial-cluster",
+                side.endpoint(),
+                header.cluster_id
+            );
+        }
+    }
+    Ok(())
+}
+
 /// Prints the problems, and returns whether the cut-over may begin.
 pub(super) async fn passes(flags: &Migrate, sides: &Sides) -> Result<bool> {
+    check_endpoints(flags, sides).await?;
     let members = match sides.target.call(&OverviewRequest::default()).await {
         Err(error) if error.is_unimplemented() => {
             say!(
@@ -43,6 +85,7 @@ pub(super) async fn passes(flags: &Migrate, sides: &Sides) -> Result<bool> {
         overview => overview?.members,
     };
     let mut problems = Problems::new();
+    problems.extend(check_auth(sides).await?);
     let quota = source_quota(&sides.source).await?;
     for member in &members {
         let Some(settings) = &member.settings else {
@@ -87,6 +130,15 @@ pub(super) async fn passes(flags: &Migrate, sides: &Sides) -> Result<bool> {
         }
     }
     Ok(problems.iter().all(|it| flags.ignore.contains(&it.0)))
+}
+
+/// The cut-over gives the target the source's users and roles, and its state of authentication.
+async fn check_auth(sides: &Sides) -> Result<Option<(Check, String)>> {
+    let source = sides.source.call(&AuthStatusRequest {}).await?;
+    let target = sides.target.call(&AuthStatusRequest {}).await?;
+    let problem = "the cut-over would disable authentication on the target, because the source has none; enable it on the \
+        source, or use --root-password-env only after the migration";
+    Ok((target.enabled && !source.enabled).then(|| (Check::Auth, problem.into())))
 }
 
 /// In bytes. etcd 3.5 reports it only as a metric, and 0 means that it is unknown.

@@ -14,7 +14,7 @@ use crate::commands::connection::Credentials;
 
 /// etcd 3.7.4 refuses connections after SIGTERM, but keeps serving its open streams for seven more seconds.
 const SHUTDOWN_TIME: Duration = Duration::from_secs(10);
-const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+pub(super) const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(super) struct SourceMembers {
     cluster_id: u64,
