@@ -101,6 +101,10 @@ impl EtcdDir {
         let problem = match (has_database, has_wal) {
             _ if dir.is_committed() => None,
             (false, false) => return Ok(None),
+            (true, false) if is_ours && !has_identity && separate_wal.is_some() => Some(
+                "it has etcd's database, but --wal-dir does not have its WAL, and files of MetaStore are left from earlier data; \
+                 restore into an empty data directory and an empty --wal-dir, and give both to the restore and to this member",
+            ),
             (_, false) if is_ours || has_identity => return Ok(None),
             _ if is_ours => Some(
                 "it has files of both etcd and MetaStore; restore the data that you want into an empty directory",

@@ -84,3 +84,13 @@ fn after_any_step_etcd_has_all_its_files_or_cannot_start_and_the_conversion_comp
         }
     }
 }
+
+#[test]
+fn a_restore_beside_the_wal_of_earlier_data_is_told_to_use_an_empty_wal_dir() {
+    let [root, wal] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    fs::create_dir_all(root.path().join(SNAP_DIR)).unwrap();
+    fs::write(root.path().join(DATABASE), "bolt").unwrap();
+    fs::write(wal.path().join("0000000000000001.wal"), "ours").unwrap();
+    let error = EtcdDir::open(root.path(), Some(wal.path())).err().unwrap();
+    assert!(error.to_string().contains("an empty --wal-dir"), "{error}");
+}
