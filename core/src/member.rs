@@ -13,6 +13,7 @@ use crate::api::command::Request;
 use crate::api::response::CommandResponse;
 use crate::config::MemberConfig;
 use crate::mvcc::values::batch;
+use crate::raft::cluster_version_of;
 use crate::raft::disk_op::DiskReply;
 use crate::raft::log_compaction::LogCompaction;
 use crate::raft::log_storage::LogStorage;
@@ -97,6 +98,8 @@ impl Member {
     ) -> Result<Self, BadMetadata> {
         let mut executor = Executor::new(settings.seed, now);
         let outbox: SharedOutbox = Rc::new(RefCell::new(Outbox::new(settings.incarnation)));
+        let metadata = recovered.checkpoint.as_ref().map(|it| &*it.1);
+        let logged_version = cluster_version_of(&recovered.log, metadata)?;
         let machine_data = StateMachineData::of(recovered.checkpoint)?;
         let mut log = recovered.log;
         log.defer_waits(&machine_data.state.kv().view, settings.values.slack_bytes);
@@ -132,7 +135,7 @@ impl Member {
         let mut member = Self {
             is_stopped: false,
             requests: RequestProtocols::new(&cx.config),
-            cluster: ClusterProtocols::new(&mut cx, recovered.directories),
+            cluster: ClusterProtocols::new(&mut cx, recovered.directories, logged_version),
             storage: StorageProtocols::new(&cx, checkpoints, log_compaction, value_repair),
             cx,
         };
@@ -174,7 +177,8 @@ impl Member {
                 from,
                 directory,
                 known,
-            } => self.handle_handshake(from, directory, known),
+                version,
+            } => self.handle_handshake((from, directory), known, version),
             Input::Draining(is_draining) => {
                 self.requests.leader_transfer.offers.is_draining = is_draining
             }

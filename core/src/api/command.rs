@@ -167,7 +167,7 @@ pub struct MemberAttributes {
     /// The member's memory quota for keys, their history and leases, in bytes. 0 means no limit.
     #[prost(uint64, tag = "4")]
     pub memory_quota_bytes: u64,
-    /// The highest cluster version that the member supports.
+    /// The highest cluster version that the member supports, or a lower one while it waits for the others.
     #[prost(uint32, tag = "5")]
     pub version: u32,
     /// The random id of the member's data directory. Release 0.2.0 leaves it 0 until it knows the cluster version.

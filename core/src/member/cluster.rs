@@ -51,12 +51,17 @@ pub(super) struct ClusterProtocols {
 }
 
 impl ClusterProtocols {
-    /// `directories` are the ids of the peers' data directories, as recovered from this member's disk.
-    pub(super) fn new(cx: &mut Context, directories: Directories) -> Self {
+    /// `directories` are the ids of the peers' data directories, and `logged_version` is the cluster version at the end of the log,
+    /// both as recovered from this member's disk.
+    pub(super) fn new(
+        cx: &mut Context,
+        directories: Directories,
+        logged_version: Option<u32>,
+    ) -> Self {
         let removed = Arc::clone(cx.state_machine.borrow().state.removed());
         let peer_directories = PeerDirectories::new(cx, directories);
         Self {
-            attributes: AttributePublisher::default(),
+            attributes: AttributePublisher::new(logged_version),
             learner_promotion: LearnerPromotion::default(),
             reconciler: Reconciler::default(),
             check_quorum: CheckQuorum::default(),

@@ -39,6 +39,8 @@ pub enum Input {
         directory: u64,
         /// The data directory ids that the sender has recorded for the other members.
         known: Directories,
+        /// The highest cluster version that the sender supports.
+        version: u32,
     },
     /// A message that this member sent could not be delivered.
     PeerUnreachable {

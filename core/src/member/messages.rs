@@ -28,7 +28,12 @@ const UNAPPLIED_ENTRIES_MAX: u64 = 64;
 
 impl Member {
     /// Handles the handshake of a connection that another member has opened.
-    pub(super) fn handle_handshake(&mut self, from: u64, directory: u64, known: Directories) {
+    pub(super) fn handle_handshake(
+        &mut self,
+        (from, directory): (u64, u64),
+        known: Directories,
+        version: u32,
+    ) {
         let is_member = |cx: &Context, id| self.cluster.member_discovery.knows(cx, id);
         let directories = &mut self.cluster.peer_directories;
         if let Err(last) =
@@ -37,6 +42,9 @@ impl Member {
             return self.stop(last);
         }
         self.cluster.election_timer.handle_handshake(from);
+        self.cluster
+            .attributes
+            .handle_handshake(&self.cx, from, version);
         if self.cx.is_leader() {
             // A member that has restarted would otherwise wait for the end of the pause in its replication.
             let raft = self.cx.raft.clone();

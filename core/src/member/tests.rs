@@ -555,4 +555,5 @@ mod read_index;
 mod responses;
 mod snapshots;
 mod survey;
+mod upgrades;
 mod wal_stall;

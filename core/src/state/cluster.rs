@@ -1,8 +1,8 @@
 //! Cluster-wide state: the cluster version and the alarms.
 //!
 //! The cluster version lets members of different releases work together. Each member publishes the highest version that
-//! it supports. The cluster version rises with the entry after which all members support a higher one, and it never
-//! falls. Changes to the code must follow these rules:
+//! it and its peers support. The cluster version rises with the entry after which all members have published a higher one,
+//! and it never falls. Changes to the code must follow these rules:
 //!
 //! - A new kind of entry, field or peer message needs a new [`VERSION`], and must not be sent at lower cluster
 //!   versions.

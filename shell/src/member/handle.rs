@@ -47,6 +47,8 @@ pub(crate) enum MemberCall {
         directory: u64,
         /// The directories that it knows the other members by.
         known: Directories,
+        /// The highest cluster version that it supports.
+        version: u32,
     },
     /// Messages of another member.
     Messages {

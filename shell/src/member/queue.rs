@@ -117,6 +117,7 @@ impl CallQueue {
         &self,
         (from, directory): (u64, u64),
         known: Directories,
+        version: u32,
     ) -> Result<(), QueueError> {
         self.0
             .message_bytes
@@ -125,6 +126,7 @@ impl CallQueue {
             from,
             directory,
             known,
+            version,
         })
     }
 

@@ -6,6 +6,7 @@ use std::fmt;
 use http::{HeaderMap, HeaderName, HeaderValue};
 use metastore_core::peers::sender::Impostor;
 use metastore_core::raft::PEER_PROTOCOL;
+use metastore_core::state::cluster::OLDEST_VERSION;
 use metastore_core::storage::directories::Directories;
 use tonic::Status;
 
@@ -25,6 +26,8 @@ pub(super) struct Handshake {
     pub(super) known: Directories,
     /// How long the receiver may delay an acknowledgement, in milliseconds.
     pub(super) ack_delay_ms: u64,
+    /// The highest cluster version that the sender supports.
+    pub(super) version: u32,
 }
 
 /// Why a receiver rejects a sender. Each message says what to change.
@@ -63,6 +66,8 @@ const DIRECTORY: HeaderName = HeaderName::from_static("metastore-directory");
 /// Pairs of a member id and a directory id, such as `2=20,3=30`.
 const KNOWN: HeaderName = HeaderName::from_static("metastore-known-directories");
 const ACK_DELAY: HeaderName = HeaderName::from_static("metastore-ack-delay-ms");
+/// Release 0.2.0 does not send it.
+const VERSION: HeaderName = HeaderName::from_static("metastore-supported-version");
 
 /// The most pairs that are written and read. No real cluster has so many members.
 const KNOWN_MAX: usize = 64;
@@ -76,6 +81,7 @@ impl Handshake {
         write_process(headers, self.process);
         headers.insert(DIRECTORY, HeaderValue::from(self.directory));
         headers.insert(ACK_DELAY, HeaderValue::from(self.ack_delay_ms));
+        headers.insert(VERSION, HeaderValue::from(self.version));
         let known = self.known.iter().take(KNOWN_MAX);
         let known: Vec<String> = known.map(|(member, id)| format!("{member}={id}")).collect();
         let known = HeaderValue::from_str(&known.join(",")).expect("digits and separators");
@@ -105,6 +111,10 @@ impl Handshake {
             to: number(headers, &TO)?,
             peer_urls: list(headers, &PEER_URLS).map(str::to_owned).collect(),
             process: read_process(headers),
+            version: number(headers, &VERSION)
+                .ok()
+                .and_then(|it| it.try_into().ok())
+                .unwrap_or(OLDEST_VERSION),
             directory: Some(number(headers, &DIRECTORY)?)
                 .filter(|id| *id != 0)
                 .ok_or(HandshakeError::NotAMember)?,
@@ -241,6 +251,7 @@ mod tests {
             process: 7,
             directory: 20,
             ack_delay_ms: 30,
+            version: 40,
             known: Directories::from([(3, 30), (4, u64::MAX)]),
         }
     }
@@ -250,6 +261,11 @@ mod tests {
         let mut headers = HeaderMap::new();
         handshake().write(&mut headers);
         assert_eq!(Handshake::read(&headers), Ok(handshake()));
+        headers.remove(VERSION);
+        assert_eq!(
+            Handshake::read(&headers).map(|it| it.version),
+            Ok(OLDEST_VERSION)
+        );
     }
 
     #[test]

@@ -324,7 +324,11 @@ fn deliver(
     let ack_delay = Duration::from_millis(handshake.ack_delay_ms);
     transport.note_sender(from, &handshake.peer_urls);
     let calls = &transport.calls;
-    if calls.has_too_many_messages() || calls.send_handshake((from, directory), known).is_err() {
+    if calls.has_too_many_messages()
+        || calls
+            .send_handshake((from, directory), known, handshake.version)
+            .is_err()
+    {
         return Err(Status::unavailable("this member is busy or stopping"));
     }
     let received = SharedProgress::default();

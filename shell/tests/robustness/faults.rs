@@ -1,8 +1,10 @@
 //! The faults of a cluster of three.
 
+use std::path::PathBuf;
 use std::time::Duration;
 use std::{env, fs, io};
 
+use metastore_core::state::cluster::VERSION;
 use metastore_links::Condition;
 use metastore_test_support::eventually::eventually;
 use metastore_test_support::http_client;
@@ -49,11 +51,9 @@ impl Fault {
                     "mkdir -p {data} && mount -t tmpfs -o size=128m,mode=700 disk {data}"
                 ));
             }
-            Upgrade => {
-                let old = env::var("METASTORE_TEST_OLDEST_RELEASE")
-                    .expect("`cargo x robustness` sets it");
-                all.iter_mut().for_each(|it| it.set_program((&old).into()));
-            }
+            Upgrade => all
+                .iter_mut()
+                .for_each(|it| it.set_program(oldest_release())),
             _ => {}
         }
         3
@@ -106,17 +106,41 @@ impl Fault {
                 members.resize(3).await;
             }
             FullDisk => fill_disk(&members.cluster.members[0], time).await,
-            Upgrade => {
-                for index in 0..3 {
-                    members.cluster.members[index].stop();
-                    members.cluster.members[index].set_program(program_under_test());
-                    members.start([index]);
-                    members.wait_for_voters().await;
-                    sleep(time / 2).await;
-                }
-            }
+            Upgrade => upgrade(members, time / 2).await,
         }
     }
+}
+
+fn oldest_release() -> PathBuf {
+    env::var("METASTORE_TEST_OLDEST_RELEASE")
+        .expect("`cargo x robustness` sets it")
+        .into()
+}
+
+/// Upgrades the members in turn. The first one is down for a rollback while the last one is upgraded, and is upgraded again.
+async fn upgrade(members: &mut Members, pause: Duration) {
+    for index in [0, 1, 2, 0] {
+        members.cluster.members[index].stop();
+        members.cluster.members[index].set_program(program_under_test());
+        if index == 2 {
+            members.cluster.members[0].stop();
+            members.start([index]);
+            members.cluster.members[index].wait_until_ready();
+            members.cluster.members[0].set_program(oldest_release());
+            members.start([0]);
+        } else {
+            members.start([index]);
+        }
+        members.wait_for_voters().await;
+        sleep(pause).await;
+    }
+    let expected = format!("metastore_cluster_version {VERSION}\n");
+    eventually("the new cluster version", async || {
+        let (_, metrics) =
+            http_client::get(members.cluster.members[0].client_address(), "/metrics").await;
+        metrics.find(&expected).ok_or(metrics)
+    })
+    .await;
 }
 
 async fn restart(

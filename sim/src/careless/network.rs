@@ -9,6 +9,7 @@ use metastore_core::api::standing::{Answer, Question};
 use metastore_core::member::Input;
 use metastore_core::peers::sender::KnownAddress;
 use metastore_core::raft::PeerMessage;
+use metastore_core::state::cluster::VERSION;
 use metastore_core::storage::directories::Directories;
 
 use super::machine::{machine_at, url};
@@ -199,6 +200,7 @@ impl Machines<'_> {
                             from,
                             directory,
                             known,
+                            version: VERSION,
                         },
                     );
                 }

@@ -33,6 +33,7 @@ struct Sender {
     incarnation: u32,
     directory: u64,
     known: Directories,
+    version: u32,
 }
 
 impl Handshakes {
@@ -42,6 +43,7 @@ impl Handshakes {
             incarnation,
             directory: config.directory_id,
             known: Directories::new(),
+            version: config.version,
         };
         self.senders.borrow_mut().insert(config.id, sender);
     }
@@ -68,22 +70,27 @@ impl Handshakes {
         let senders = self.senders.borrow();
         // A sender that is no member makes up a directory.
         let directory = senders.get(&from).map_or(from, |it| it.directory);
-        if let Some(sender) = senders.get(&from) {
-            let incarnations = (to.incarnation, sender.incarnation);
-            if self.done.borrow_mut().insert((to.id, from), incarnations) != Some(incarnations) {
-                let known = sender.known.clone();
-                batch.push(Input::Handshake {
-                    from,
-                    directory,
-                    known,
-                });
-            }
-        }
+        self.connect(to, from, batch);
         batch.push(Input::Peer {
             from,
             directory,
             message,
         });
+    }
+
+    /// Adds a handshake, unless these two processes have had one.
+    fn connect(&self, to: &Process, from: u64, batch: &mut InputBatch) {
+        if let Some(sender) = self.senders.borrow().get(&from) {
+            let incarnations = (to.incarnation, sender.incarnation);
+            if self.done.borrow_mut().insert((to.id, from), incarnations) != Some(incarnations) {
+                batch.push(Input::Handshake {
+                    from,
+                    directory: sender.directory,
+                    known: sender.known.clone(),
+                    version: sender.version,
+                });
+            }
+        }
     }
 
     /// Whether a wiped member has stopped because its peers know it by a different directory id.
@@ -93,6 +100,22 @@ impl Handshakes {
 }
 
 impl Cluster {
+    /// Servers connect to all members, even if they have nothing to send. That matters only to a process that waits for their versions.
+    pub(super) fn connect_idle_peers(&self, to: &Process, batch: &mut InputBatch) {
+        let view = to.published.borrow();
+        if !(1..to.version).contains(&view.cluster.version) {
+            return;
+        }
+        for from in view.members.iter().map(|it| it.id) {
+            if from != to.id
+                && self.process(from).is_some()
+                && self.network.borrow().is_open((from, to.id))
+            {
+                self.handshakes.connect(to, from, batch);
+            }
+        }
+    }
+
     /// Checks a member that has stopped because it previously had a different data directory.
     pub(super) fn lost_directory(&self, id: u64) {
         let words = format_args!("m{id} learns that it had another data directory, and stops");

@@ -22,8 +22,8 @@ use crate::runner::sometimes::Situation;
 pub(crate) struct Operator {
     /// The attributes of the last process of each member that had some.
     attributes: RefCell<BTreeMap<u64, MemberAttributes>>,
-    /// The members that have ever run the current release.
-    upgraded: RefCell<BTreeSet<u64>>,
+    /// After each start: the members that were last started with the current release.
+    upgraded: RefCell<Vec<BTreeSet<u64>>>,
     /// Whether any member has seen the current cluster version. From then on there is no way back.
     has_current_version: Cell<bool>,
 }
@@ -38,10 +38,16 @@ impl Cluster {
         let is_older = (is_first || rng.permille(world.older_release_permille))
             && self.faults_enabled.get()
             && !operator.has_current_version.get();
-        let mut upgraded = operator.upgraded.borrow_mut();
-        let is_rolled_back = is_older && upgraded.contains(&id);
+        let mut upgraded = operator
+            .upgraded
+            .borrow()
+            .last()
+            .cloned()
+            .unwrap_or_default();
+        let is_rolled_back = is_older && upgraded.remove(&id);
         self.sometimes.saw_if(is_rolled_back, Situation::RolledBack);
         upgraded.extend((!is_older).then_some(id));
+        operator.upgraded.borrow_mut().push(upgraded);
         let quota = world.quota_bytes.unwrap_or(0);
         // The memory of a record is less than five times its size.
         let changed = [
@@ -131,13 +137,17 @@ impl Cluster {
             let upgraded = operator.upgraded.borrow();
             // A member that starts for the first time may publish its release just after the version has risen.
             let before = process.published.borrow();
-            let mut started = before
+            let started = before
                 .committed_members
                 .iter()
                 .filter(|it| !it.name.is_empty());
             let stays = |id| published.committed_members.iter().any(|it| it.id == id);
-            let older = started.find(|it| stays(it.id) && !upgraded.contains(&it.id));
-            wrong = older.map(|it| format!("version {VERSION}, and m{} was never upgraded", it.id));
+            let all = BTreeSet::from_iter(started.map(|it| it.id).filter(|id| stays(*id)));
+            if !upgraded.iter().any(|it| it.is_superset(&all)) {
+                wrong = Some(format!(
+                    "version {VERSION}, and {all:?} never had that release together"
+                ));
+            }
             let is_upgrade = self.world.older_release_permille > 0 && self.faults_enabled.get();
             self.sometimes
                 .saw_if(is_upgrade, Situation::UpgradedUnderFaults);

@@ -81,6 +81,7 @@ pub(super) fn inputs(
             }
             Call::Peer { from, message } => {
                 coverage::receives(cluster, &message);
+                cluster.connect_idle_peers(process, &mut batch);
                 cluster
                     .handshakes
                     .receive(process, from, message, &mut batch);

@@ -45,6 +45,7 @@ impl Monitor for PeerDirectories {
                 from,
                 directory: directory @ 1..,
                 known,
+                ..
             } if is_peer(step, *from)
                 && self
                     .announced

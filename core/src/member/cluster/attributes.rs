@@ -1,15 +1,25 @@
 //! Publishes this member's attributes through the raft log: at every start, and again whenever the replicated copy
 //! differs from the configuration. The two can differ after the cluster version rises, because some fields must not be
 //! sent at lower versions.
+//!
+//! The cluster version follows the published versions, but a member that has been rolled back votes and acknowledges entries
+//! before it can publish its lower one. So a member publishes a higher version than the cluster's only while the handshakes
+//! of all others name it too.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::api::command::MemberAttributes;
 use crate::member::Output;
 use crate::member::context::Context;
+use crate::state::State;
+use crate::state::cluster::OLDEST_VERSION;
 
 /// The pause after a proposal has failed.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
+
+/// Anybody can send a handshake. Beyond this many senders, those that are not known as members are forgotten.
+const SENDERS_MAX: usize = 64;
 
 /// Keeps the replicated attributes of this member equal to those of its configuration.
 #[derive(Default)]
@@ -22,9 +32,20 @@ pub(crate) struct AttributePublisher {
     has_applied: bool,
     /// [`Output::AttributesPublished`] was given out.
     has_reported: bool,
+    /// The version in each sender's last handshake with this process. A member may connect before the log lists it.
+    peer_versions: BTreeMap<u64, u32>,
+    /// The cluster version at the end of the log with which this process has started, if any member had published one.
+    logged_version: Option<u32>,
 }
 
 impl AttributePublisher {
+    pub(crate) fn new(logged_version: Option<u32>) -> Self {
+        Self {
+            logged_version,
+            ..Self::default()
+        }
+    }
+
     /// Returns the attributes if they need to be proposed now. A member `is_mute` if it is corrupt or has dropped out. It does not
     /// report that they are published until its survey `is_settled`.
     pub(crate) fn poll(
@@ -52,16 +73,41 @@ impl AttributePublisher {
         let own = cx.config.attributes.as_ref()?;
         let state = &cx.state_machine.borrow().state;
         let published = state.attributes(cx.id).filter(|_| self.has_applied);
-        if published == Some(own) {
+        if published == Some(own) && state.cluster().version >= own.version {
             return None;
         }
         let mut known = own.at_version(state.cluster().version);
+        known.version = own.version.min(self.version_of_peers(cx, state));
         // Until this member has caught up, the cluster version may be higher than it knows. The room on its disk would
         // then become a limit for all members, and it could not take that back after dropping out.
         if !self.has_applied {
             known.backend_quota_bytes = own.backend_quota_bytes;
         }
         Some(known).filter(|it| published != Some(it))
+    }
+
+    /// The highest version that all other members are known to support. One that has not connected may return with any release
+    /// that the cluster version allows, unless it has never started.
+    fn version_of_peers(&self, cx: &Context, state: &State) -> u32 {
+        let version = |id| {
+            let connected = self.peer_versions.get(&id).copied();
+            // Until the log is applied, the state does not show who has started.
+            let logged = self.logged_version.filter(|_| !self.has_applied);
+            connected
+                .or(logged)
+                .or(state.attributes(id).map(|_| OLDEST_VERSION))
+        };
+        let lowest = peers(cx).filter_map(version).min();
+        lowest.unwrap_or(u32::MAX).max(state.cluster().version)
+    }
+
+    /// Records the highest cluster version that the sender's process supports.
+    pub(crate) fn handle_handshake(&mut self, cx: &Context, from: u64, version: u32) {
+        if self.peer_versions.len() >= SENDERS_MAX {
+            self.peer_versions
+                .retain(|id, _| peers(cx).any(|it| it == *id));
+        }
+        self.peer_versions.insert(from, version);
     }
 
     /// Handles the result of the proposal, and schedules a retry if it failed.
@@ -74,4 +120,14 @@ impl AttributePublisher {
     pub(crate) fn deadline(&self) -> Option<Duration> {
         self.retry_at
     }
+}
+
+/// The other members of the newest and of the applied membership. Most of them occur twice.
+fn peers(cx: &Context) -> impl Iterator<Item = u64> {
+    let members = cx
+        .published
+        .members
+        .iter()
+        .chain(&*cx.published.committed_members);
+    members.map(|it| it.id).filter(|id| *id != cx.id)
 }

@@ -54,15 +54,7 @@ fn replication_resumes_as_soon_as_a_member_connects() {
         cluster.put(leader, token, "a");
         cluster.pass(Duration::from_millis(400 + 30 * token));
         cluster.cut_off.clear();
-        let (directory, known) = (from, Directories::new());
-        cluster.handle(
-            leader,
-            Input::Handshake {
-                from,
-                directory,
-                known,
-            },
-        );
+        cluster.shake_hands(from, leader);
         cluster.pass(Duration::from_millis(1));
         assert_eq!(
             cluster.visible_revisions[&from],

@@ -41,7 +41,7 @@ impl Cluster {
         cluster
     }
 
-    fn shake_hands(&mut self, from: u64, to: u64) {
+    pub(super) fn shake_hands(&mut self, from: u64, to: u64) {
         let directory = self.members[&from].cx.config.directory_id;
         let known = self.disks[&from].directories.clone();
         self.handle(
@@ -50,6 +50,7 @@ impl Cluster {
                 from,
                 directory,
                 known,
+                version: self.members[&from].cx.config.version,
             },
         );
     }
@@ -260,6 +261,7 @@ fn the_claim_that_a_member_had_another_directory_outlasts_other_handshakes() {
             from,
             directory: from,
             known: [(1, 99)].into(),
+            version: VERSION,
         };
         cluster.handle(1, handshake);
     }

@@ -38,10 +38,12 @@ impl CallBatch {
                 from,
                 directory,
                 known,
+                version,
             } => inputs.push(Input::Handshake {
                 from,
                 directory,
                 known,
+                version,
             }),
             MemberCall::Messages {
                 from,

@@ -11,6 +11,7 @@ use anyhow::{Context, Result, bail};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use metastore_core::peers::TUNNEL_AFTER;
+use metastore_core::state::cluster::VERSION;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
@@ -200,6 +201,7 @@ impl PeerConnection {
                 .try_into()
                 .unwrap_or(u64::MAX),
             known: self.peer.directories.borrow().known.clone(),
+            version: VERSION,
         }
     }
 
