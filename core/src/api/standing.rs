@@ -69,7 +69,7 @@ pub struct Standing {
     /// The cluster's desired [`MemberList`], or else the member's own. It is empty without `--initial-cluster-state auto`.
     #[prost(string, tag = "6")]
     pub list: String,
-    /// Whether the member is in contact with a leader, so that its cluster has a quorum.
+    /// Whether the member is in contact with a leader. That of a follower may have lost its quorum.
     #[prost(bool, tag = "7")]
     pub has_leader: bool,
     /// Whether the member has yielded to another history.
@@ -104,6 +104,10 @@ pub struct Standing {
     /// wait for a leader. They keep a cluster from yielding, and decide nothing else.
     #[prost(fixed64, repeated, tag = "17")]
     pub unapplied_removals: Vec<u64>,
+    /// In an answer, the number of read indexes that this process has obtained. It asks for one whenever another history
+    /// calls, so the number rises between two answers if its cluster has a quorum.
+    #[prost(uint64, tag = "18")]
+    pub confirmed_reads: u64,
 }
 
 impl Standing {

@@ -50,8 +50,9 @@ pub(crate) struct Survey {
     rivals: BTreeMap<String, (u64, Standing)>,
     /// The members that a force has left and that run release 0.2.0, by URL, each with the round of its answer and its name.
     unyielding: BTreeMap<String, (u64, String)>,
-    /// The URLs of those that have the better claim, each with the time of the first answer that showed it.
-    outranked: BTreeMap<String, Duration>,
+    /// The URLs of those that have the better claim, each with the time and the [`Standing::confirmed_reads`] of the first
+    /// answer that showed it.
+    outranked: BTreeMap<String, (Duration, u64)>,
     /// The callers of other histories that list this member or once did, each with the round of its call, and whether it
     /// serves under this cluster's id. Relatives that have answered only at an address which a force has left count as callers.
     callers: Vec<(u64, Rival, bool)>,
@@ -364,7 +365,10 @@ impl Survey {
     /// Notes the removals that a member of this history knows of. Returns whether they void the force to which this member
     /// has yielded.
     fn handle_removals(&mut self, own: &Standing, removed: &[u64]) -> bool {
-        self.missed_removals.extend(removed);
+        // A member that is catching up cannot tell its history from a forced one, which has removed all that it has left.
+        if own.history.id != 0 {
+            self.missed_removals.extend(removed);
+        }
         let yielded = self.yielded.as_ref().filter(|it| !it.ignores_force);
         yielded.is_some_and(|it| removed.contains(&it.forced_member))
             && !removed.contains(&own.member.id)
@@ -376,7 +380,8 @@ impl Survey {
         own: &Standing,
         (url, other): (&str, &Standing),
     ) -> Option<Action> {
-        let since = self.outranked.remove(url).unwrap_or(cx.now);
+        let first = self.outranked.remove(url);
+        let (since, reads) = first.unwrap_or((cx.now, other.confirmed_reads));
         let may_rejoin = || may_rejoin(own, &checksums_of(cx, own.revision), other);
         if own.has_yielded {
             let is_listed = other.addresses().any(|it| own.member.is(it));
@@ -399,7 +404,11 @@ impl Survey {
                 let urls = own.members.iter().flat_map(|it| &it.peer_urls);
                 self.hinted.extend(urls.cloned());
             }
-            self.outranked.insert(url.to_owned(), since);
+            self.outranked.insert(url.to_owned(), (since, reads));
+            return None;
+        }
+        // A yield to a cluster without a quorum would leave none that serves.
+        if precedence == Precedence::Majority && other.confirmed_reads <= reads {
             return None;
         }
         Some(Action::Yield(Yielded {

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::api::command::MemberAttributes;
+use crate::api::history::Fork;
 use crate::api::join::{ClusterDescription, Intent, JoinRequest, JoinResponse, Obstacle, Verdict};
 use crate::api::standing::{Answer, Details, Question};
 use crate::state::cluster::VERSION;
@@ -32,15 +33,7 @@ fn outranked_by(name: &str) -> (Cluster, Answer) {
     alone.initial_members.clear();
     cluster.start_with(alone);
     cluster.pass(Duration::from_secs(1));
-    let request = JoinRequest {
-        name: String::new(),
-        peer_urls: Vec::new(),
-        id: 2,
-        intent: Intent::Ask,
-        obstacle: None,
-    };
-    let details = Details::default();
-    let mut answer = cluster.members[&1].answer(&Question { request, details });
+    let mut answer = cluster.members[&1].answer(&question(Details::default()));
     let other = answer.details.standing.as_mut().expect("a standing");
     std::mem::swap(&mut other.member, &mut other.forks[0].left[0]);
     other.members.push(other.member.clone());
@@ -49,8 +42,19 @@ fn outranked_by(name: &str) -> (Cluster, Answer) {
     (cluster, answer)
 }
 
+fn question(details: Details) -> Question {
+    let request = JoinRequest {
+        name: String::new(),
+        peer_urls: Vec::new(),
+        id: 2,
+        intent: Intent::Ask,
+        obstacle: None,
+    };
+    Question { request, details }
+}
+
 /// Gives member 1 this answer after a second, and returns whether it has then yielded.
-fn yields_to(cluster: &mut Cluster, answer: &Answer) -> bool {
+fn yields_to_unchanged(cluster: &mut Cluster, answer: &Answer) -> bool {
     cluster.pass(Duration::from_secs(1));
     let other = answer.details.standing.as_ref().expect("a standing");
     let input = Input::Answer {
@@ -61,6 +65,14 @@ fn yields_to(cluster: &mut Cluster, answer: &Answer) -> bool {
     let member = cluster.members.get_mut(&1).expect("it runs");
     member.handle(cluster.now, input);
     member.published().has_yielded
+}
+
+/// Like [`yields_to_unchanged`], but the other cluster has a quorum.
+fn yields_to(cluster: &mut Cluster, answer: &Answer) -> bool {
+    let mut answer = answer.clone();
+    let other = answer.details.standing.as_mut().expect("a standing");
+    other.confirmed_reads = cluster.now.as_secs();
+    yields_to_unchanged(cluster, &answer)
 }
 
 /// Gives member 1 this answer to its first round, and returns its outputs.
@@ -81,6 +93,83 @@ fn a_member_yields_only_to_a_claim_that_lasts() {
         rival.has_yielded = rival_yields;
         assert_eq!(yields_to(&mut cluster, &answer), !rival_yields);
     }
+}
+
+#[test]
+fn a_member_does_not_yield_to_the_claim_of_a_cluster_without_a_quorum() {
+    let (mut cluster, mut answer) = outranked();
+    answer
+        .details
+        .standing
+        .as_mut()
+        .expect("a standing")
+        .confirmed_reads = 7;
+    assert!((0..20).all(|_| !yields_to_unchanged(&mut cluster, &answer)));
+}
+
+#[test]
+fn the_heartbeats_of_a_leader_without_a_quorum_are_no_evidence_of_one() {
+    let mut rival = question(outranked().1.details);
+    rival
+        .details
+        .standing
+        .as_mut()
+        .expect("a standing")
+        .history
+        .cluster_id += 1;
+    let mut cluster = Cluster::new(5);
+    cluster.pass(Duration::from_secs(5));
+    let leader = cluster.leader().expect("a leader");
+    let follower = leader % 5 + 1;
+    let ask = |cluster: &mut Cluster| {
+        cluster.handle(follower, Input::Question(rival.clone().into()));
+        cluster.pass(Duration::from_millis(300));
+        let answer = cluster.members[&follower]
+            .answer(&rival)
+            .details
+            .standing
+            .expect("a standing");
+        (answer.has_leader, answer.confirmed_reads)
+    };
+    assert_eq!(
+        [ask(&mut cluster), ask(&mut cluster)],
+        [(true, 1), (true, 2)]
+    );
+    cluster
+        .members
+        .retain(|id, _| [leader, follower].contains(id));
+    cluster.pass(Duration::from_secs(5));
+    let answers = BTreeSet::from_iter((0..50).map(|_| ask(&mut cluster)));
+    assert_eq!(answers, [(false, 2), (true, 2)].into());
+}
+
+#[test]
+fn removals_that_a_member_hears_of_before_it_knows_its_history_void_no_force() {
+    let mut cluster = Cluster::new(3);
+    cluster.pass(Duration::from_secs(5));
+    // The first directory id that is published names the history.
+    let history = 1;
+    let [earlier, later] = [(3, 2), (2, 3)].map(|(member_id, left)| {
+        let mut answer = cluster.members[&member_id].answer(&question(Details::default()));
+        let other = answer.details.standing.as_mut().expect("a standing");
+        other.member.peer_urls = vec![format!("http://127.0.0.1:{member_id}")];
+        (other.history.id, other.removed) = (10 * member_id, vec![left]);
+        other.forks = vec![Fork {
+            parent: history,
+            member_id,
+            ..Fork::default()
+        }];
+        answer
+    });
+    assert!(!yields_to(&mut cluster, &earlier));
+    let attributes = MemberAttributes {
+        member_id: 1,
+        directory_id: history,
+        ..MemberAttributes::default()
+    };
+    let (token, command) = (1, Request::Publish(attributes).into());
+    cluster.handle(1, client::propose(vec![Proposal { token, command }]));
+    assert!((0..3).any(|_| yields_to(&mut cluster, &later)));
 }
 
 #[test]

@@ -19,6 +19,7 @@ impl Member {
     /// Answers another process. Afterwards, pass the question as [`Input::Question`](crate::member::Input::Question).
     pub fn answer(&self, question: &Question) -> Answer {
         let mut own = self.cluster.survey.standing(&self.cx);
+        own.confirmed_reads = self.requests.read_index.confirmed();
         let caller = question.details.standing.as_ref();
         if let Some(rival) = caller.filter(|it| it.history.differs_from(own.history)) {
             own.callers_checksums = checksums_of(&self.cx, rival.revision);
@@ -41,6 +42,9 @@ impl Member {
             self.cluster.survey.handle_call(&self.cx, &own, caller);
             let serves = caller.has_leader && caller.addresses().any(|it| own.member.is(it));
             self.stop_if_outgrown(caller.member.id, serves);
+            if !self.is_stopped && caller.history.differs_from(own.history) {
+                self.requests.read_index.confirm_quorum(&mut self.cx);
+            }
         }
         let is_for_others = |it| own.history.differs_from(it);
         if !self.is_stopped

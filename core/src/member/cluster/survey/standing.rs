@@ -71,6 +71,7 @@ pub(super) fn standing(cx: &Context, has_yielded: bool) -> Standing {
             desired => desired.to_owned(),
         },
         has_leader: published.leader.is_some(),
+        confirmed_reads: 0,
         has_yielded,
         forces_from: None,
         contested_revision: None,
