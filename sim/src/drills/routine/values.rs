@@ -1,5 +1,6 @@
 //! Drills for value files: the repair of damage, and the return of memory and disk space.
 
+use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -168,13 +169,16 @@ async fn defragment(cluster: &Rc<Cluster>, id: u64) -> Result<(), String> {
             .filter_map(|it| files.table.get(it.position()))
             .map(|it| u64::from(it.len))
             .sum();
-        let in_memory = view
+        // A view may reach one copy of a value through both its key and the compacted part of the event log.
+        let in_memory: BTreeMap<_, _> = view
             .held()
-            .filter(|it| !it.is_evicted() && it.value_len() > disk.values.inline_bytes);
+            .filter(|it| !it.is_evicted() && it.value_len() > disk.values.inline_bytes)
+            .map(|it| (it.value().as_ptr(), it.value_len() as u64))
+            .collect();
         let limits = [
             (
                 "values in memory",
-                in_memory.map(|it| it.value_len() as u64).sum(),
+                in_memory.values().sum(),
                 disk.values.budget_bytes,
             ),
             ("files on disk", disk.store_bytes(), files.bytes()),
