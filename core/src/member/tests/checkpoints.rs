@@ -1,6 +1,7 @@
 //! Checkpoints: those that members take, and incoming snapshots.
 
 use super::*;
+use crate::config::MemoryPressure;
 
 impl Cluster {
     fn with_checkpoints(entries: u64) -> Self {
@@ -162,5 +163,23 @@ fn collection_has_no_pauses_soon_after_values_have_filled_their_budget() {
         };
         cluster.handle(1, written);
         assert_eq!(cluster.was_under_load, is_under_load, "{seconds}");
+    }
+}
+
+#[test]
+fn under_critical_pressure_puts_wait_only_for_a_checkpoint_that_pins_released_memory() {
+    for (released_bytes_min, waits) in [(0, false), (1, true)] {
+        let mut cluster = Cluster::with_checkpoints(20);
+        let leader = cluster.leader().expect("a leader");
+        cluster.manual_checkpoints = Some(leader);
+        (0..30).for_each(|token| cluster.put(leader, token, "k"));
+        let member = cluster.members.get_mut(&leader).expect("it runs");
+        member.storage.eviction.pressure = MemoryPressure::Critical;
+        member.storage.eviction.released_bytes_min = released_bytes_min;
+        cluster.pass(Duration::from_millis(500));
+        cluster.put(leader, 30, "k");
+        assert_eq!(cluster.answers.contains_key(&30), !waits);
+        cluster.confirm_checkpoint(leader, cluster.unconfirmed[0]);
+        assert!(cluster.answers[&30].is_ok());
     }
 }

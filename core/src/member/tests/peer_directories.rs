@@ -24,7 +24,7 @@ fn with_directory(id: u64, directory_id: u64) -> MemberConfig {
 
 impl Cluster {
     /// Starts a member on the directory `10 * id`.
-    fn start_on_own_directory(&mut self, id: u64) {
+    pub(super) fn start_on_own_directory(&mut self, id: u64) {
         self.start_with(with_directory(id, 10 * id));
     }
 
@@ -268,4 +268,31 @@ fn the_claim_that_a_member_had_another_directory_outlasts_other_handshakes() {
     let member = &cluster.members[&1];
     let claim = member.cluster.peer_directories.claim_of(&member.cx, 2);
     assert!(matches!(claim, Some(Stop::LostDirectory { known: 99, .. })));
+}
+
+/// Only a member that has bootstrapped alone depends on strangers to learn that it has lost its data.
+#[test]
+fn a_member_that_has_had_peers_ignores_the_claim_of_a_stranger() {
+    for has_shrunk in [false, true] {
+        let mut cluster = Cluster::new(2);
+        cluster.pass(SETTLE);
+        let leader = cluster.leader().expect("a leader");
+        if has_shrunk {
+            (1..=2).for_each(|id| cluster.publish(id, id));
+            cluster.change(leader, 3, MembershipChange::Remove { id: 3 - leader });
+            cluster.pass(SETTLE);
+            assert_eq!(cluster.removed, [3 - leader]);
+        }
+        let handshake = Input::Handshake {
+            from: 9,
+            directory: 9,
+            known: [(leader, 99)].into(),
+            version: VERSION,
+        };
+        cluster.handle(leader, handshake);
+        let member = cluster.members.get_mut(&leader).expect("it runs");
+        member.stop_if_outgrown(9, true);
+        cluster.settle();
+        assert_eq!(cluster.lost_directory, [0_u64; 0]);
+    }
 }

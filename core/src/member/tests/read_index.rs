@@ -156,8 +156,16 @@ fn a_lost_read_index_request_is_sent_again() {
     assert!(cluster.may_read(1));
 }
 
+/// Each response needs a request of its own. If one ended the request, the later ones would be ignored for that reason.
 #[test]
-fn a_read_index_of_an_earlier_term_is_rejected() {
+fn a_read_index_of_another_term_or_leader_is_rejected() {
+    assert_is_rejected(|_, leader, term| (leader, term - 1));
+    assert_is_rejected(|former, _, term| (former, term));
+    assert_is_rejected(|_, leader, term| (leader, term + 1));
+}
+
+/// `origin` maps the former leader, the leader and its term to the sender and the term of a response with an old index.
+fn assert_is_rejected(origin: fn(u64, u64, u64) -> (u64, u64)) {
     let (mut cluster, first, _) = led();
     cluster.cut_off = vec![first];
     cluster.pass(Duration::from_secs(4));
@@ -166,20 +174,16 @@ fn a_read_index_of_an_earlier_term_is_rejected() {
     let acknowledged = cluster.visible_when_answered[&2];
     let follower = 6 - first - second;
 
-    // Only the term shows that the response is an old one.
     cluster.read_without_delivery(follower, vec![3]);
     let (_, receiver, request) = cluster.wire.pop_front().expect("a request to the leader");
     assert_eq!(receiver, second);
-    let response = |term| PeerMessage {
+    let (from, term) = origin(first, second, cluster.members[&follower].published().term);
+    let response = PeerMessage {
         call: request.call,
         body: Body::Forwarded(Forwarded::ReadIndex { term, index: 1 }),
     };
-    let term = cluster.members[&follower].published().term;
-    for (from, term) in [(second, term - 1), (first, term), (second, term + 1)] {
-        let message = response(term);
-        cluster.handle(follower, from_peer(from, message));
-        assert_eq!(cluster.reads.get(&3), None);
-    }
+    cluster.handle(follower, from_peer(from, response));
+    assert_eq!(cluster.reads.get(&3), None);
     cluster.pass(Duration::from_secs(3));
     assert!(cluster.may_read(3));
     assert!(cluster.visible_when_answered[&3] >= acknowledged);

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::api::membership::MembershipChange;
+use crate::api::trouble::{self, Trouble};
 use crate::raft::snapshot_send::CHUNKS_MAX;
 
 impl Cluster {
@@ -331,4 +332,28 @@ fn a_requested_snapshot_ends_when_its_receiver_is_removed() {
     cluster.pass(Duration::from_secs(20));
     assert!(cluster.membership_answers[&9].is_ok());
     assert!(!keeps_log(&cluster));
+}
+
+/// Entries can wait in memory for the disk to recover, but a snapshot cannot be installed without it.
+#[test]
+fn a_member_with_a_failing_disk_drops_out_at_the_first_chunk() {
+    let mut cluster = Cluster::new(0);
+    (1..=3).for_each(|id| cluster.start_on_own_directory(id));
+    cluster.pass(Duration::from_secs(10));
+    let leader = cluster.leader().expect("a leader");
+    let behind = leader % 3 + 1;
+    cluster.cut_off = vec![behind];
+    cluster.pass(Duration::from_secs(3));
+    cluster.leave_behind(leader, 0..10_000);
+    let member = cluster.members.get_mut(&behind).expect("it runs");
+    let fault = Trouble::Fails(trouble::Disk::Data);
+    member.cluster.drop_out.handle_fault(Some(fault));
+    cluster.slow = true;
+    cluster.cut_off.clear();
+    cluster.pass(Duration::from_secs(1));
+    let is_out = |it: &Cluster| it.members[&behind].cluster.drop_out.refuses_clients();
+    assert!(!is_out(&cluster));
+    cluster.deliver_chunk();
+    cluster.pass(Duration::from_millis(500));
+    assert!(is_out(&cluster));
 }
