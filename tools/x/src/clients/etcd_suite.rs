@@ -22,7 +22,11 @@ const ISOLATED: &str = "--map-root-user --net --pid --fork --kill-child --mount-
 
 /// These tests do not wait for the process that they have stopped. On a busy machine, the suite's check for its own leaked
 /// goroutines then fails after they have passed, with etcd 3.7.5 as the server too.
-const END_EARLY: [&str; 2] = ["TestEtcdUnixPeers", "TestGrpcproxyAndCommonName"];
+const END_EARLY: [&str; 3] = [
+    "TestEtcdUnixPeers",
+    "TestGrpcproxyAndCommonName",
+    "TestGrpcproxyAndListenCipherSuite",
+];
 
 pub(super) fn run(place: &Place) -> Result<Vec<Ended>, Failure> {
     let tree = prepare(place)?;
