@@ -98,18 +98,17 @@ pub fn log_tail(log: &Path) -> String {
 
 /// A command without the caller's `ETCD*` and `METASTORE_*` variables, which would change what the binary does.
 ///
-/// If `METASTORE_TEST_VALUE_MEMORY_BYTES` is set, members get that budget for values. etcd only warns of its variable.
+/// `ETCD_VALUE_MEMORY_BYTES` is kept, so that a test can be repeated with values on disk. It is the server's own variable
+/// because it must also reach the servers that other projects' test suites start. etcd only warns of it.
 pub fn clean_command(program: &Path) -> Command {
     let mut command = Command::new(program);
     for (name, _) in env::vars_os() {
         let text = name.to_string_lossy();
-        if text.starts_with("ETCD") || text.starts_with("METASTORE_") {
+        let is_setting = text.starts_with("ETCD") || text.starts_with("METASTORE_");
+        if is_setting && text != "ETCD_VALUE_MEMORY_BYTES" {
             command.env_remove(&name);
         }
     }
-    command.envs(
-        env::var_os("METASTORE_TEST_VALUE_MEMORY_BYTES").map(|it| ("ETCD_VALUE_MEMORY_BYTES", it)),
-    );
     command
 }
 

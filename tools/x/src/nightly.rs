@@ -15,7 +15,7 @@ type Part = (&'static str, fn() -> Outcome);
 
 const PROCESSES: &str =
     "--test differential --test crash --test chaos -- --include-ignored --nocapture";
-const VALUE_MEMORY: &str = "METASTORE_TEST_VALUE_MEMORY_BYTES";
+const VALUE_MEMORY: &str = "ETCD_VALUE_MEMORY_BYTES";
 
 #[rustfmt::skip]
 const PARTS: &[Part] = &[

@@ -33,7 +33,7 @@ export async function cluster(t, { size = 1, scheme = 'http', flags = [] } = {})
     const child = spawn(process.env.METASTORE_CLIENTS_PROGRAM, [
       `--name=${name}`, `--listen-client-urls=${url}`, `--advertise-client-urls=${url}`, `--listen-peer-urls=${peer}`,
       `--initial-advertise-peer-urls=${peer}`, `--initial-cluster=${initial}`, '--bcrypt-cost=4', '--unsafe-no-fsync', ...flags,
-    ], { cwd: folder, env: {}, stdio: 'ignore' });
+    ], { cwd: folder, env: { ETCD_VALUE_MEMORY_BYTES: process.env.ETCD_VALUE_MEMORY_BYTES }, stdio: 'ignore' });
     const ended = once(child, 'exit');
     const open = (path, request) => fetch(`${url}/v3/${path}`, { method: 'POST', body: JSON.stringify(request) });
     const call = async (path, request) => {

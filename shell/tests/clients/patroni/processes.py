@@ -27,8 +27,9 @@ def free_address():
 
 
 def start(name, command, variables=None, **options):
-    """Starts a program without the settings of the caller, with a log of its own."""
-    env = {"PATH": os.environ["PATH"], **(variables or {})}
+    """Starts a program with a log of its own. Of the caller's settings, it gets only the budget for values."""
+    kept = os.environ.keys() & {"PATH", "ETCD_VALUE_MEMORY_BYTES"}
+    env = {it: os.environ[it] for it in kept} | (variables or {})
     with open(LOGS / f"{name}.log", "ab") as log:
         return subprocess.Popen(
             command, env=env, stdin=subprocess.DEVNULL, stdout=log, stderr=log, **options
