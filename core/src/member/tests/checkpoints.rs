@@ -174,8 +174,8 @@ fn under_critical_pressure_puts_wait_only_for_a_checkpoint_that_pins_released_me
         cluster.manual_checkpoints = Some(leader);
         (0..30).for_each(|token| cluster.put(leader, token, "k"));
         let member = cluster.members.get_mut(&leader).expect("it runs");
-        member.storage.eviction.pressure = MemoryPressure::Critical;
         member.storage.eviction.released_bytes_min = released_bytes_min;
+        cluster.handle(leader, Input::MemoryPressure(MemoryPressure::Critical));
         cluster.pass(Duration::from_millis(500));
         cluster.put(leader, 30, "k");
         assert_eq!(cluster.answers.contains_key(&30), !waits);

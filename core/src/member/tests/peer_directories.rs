@@ -24,7 +24,7 @@ fn with_directory(id: u64, directory_id: u64) -> MemberConfig {
 
 impl Cluster {
     /// Starts a member on the directory `10 * id`.
-    pub(super) fn start_on_own_directory(&mut self, id: u64) {
+    fn start_on_own_directory(&mut self, id: u64) {
         self.start_with(with_directory(id, 10 * id));
     }
 
@@ -33,7 +33,7 @@ impl Cluster {
         self.start_with(with_directory(id, 10 * id + 1));
     }
 
-    fn with_directories(ids: &[u64]) -> Self {
+    pub(super) fn with_directories(ids: &[u64]) -> Self {
         let mut cluster = Cluster::new(0);
         ids.iter()
             .for_each(|id| cluster.start_on_own_directory(*id));

@@ -337,17 +337,14 @@ fn a_requested_snapshot_ends_when_its_receiver_is_removed() {
 /// Entries can wait in memory for the disk to recover, but a snapshot cannot be installed without it.
 #[test]
 fn a_member_with_a_failing_disk_drops_out_at_the_first_chunk() {
-    let mut cluster = Cluster::new(0);
-    (1..=3).for_each(|id| cluster.start_on_own_directory(id));
-    cluster.pass(Duration::from_secs(10));
+    let mut cluster = Cluster::with_directories(&[1, 2, 3]);
     let leader = cluster.leader().expect("a leader");
     let behind = leader % 3 + 1;
     cluster.cut_off = vec![behind];
     cluster.pass(Duration::from_secs(3));
     cluster.leave_behind(leader, 0..10_000);
-    let member = cluster.members.get_mut(&behind).expect("it runs");
     let fault = Trouble::Fails(trouble::Disk::Data);
-    member.cluster.drop_out.handle_fault(Some(fault));
+    cluster.handle(behind, Input::DiskFault(Some(fault)));
     cluster.slow = true;
     cluster.cut_off.clear();
     cluster.pass(Duration::from_secs(1));
