@@ -2,7 +2,7 @@
 //!
 //! `cargo x bench core` measures the times. `cargo x bench core -- memory <sequential|random>` stores a million 16-byte
 //! keys with 256-byte values in a separate process, and prints the memory that they use.
-//! `core/src/mvcc/footprint.rs` lists its parts.
+//! `core/store/src/mvcc/footprint.rs` lists its parts.
 
 use std::alloc::{GlobalAlloc, Layout};
 use std::hint::black_box;

@@ -13,6 +13,7 @@ use crate::api::command::Request;
 use crate::api::response::CommandResponse;
 use crate::config::MemberConfig;
 use crate::mvcc::values::batch;
+use crate::raft::Raft;
 use crate::raft::cluster_version_of;
 use crate::raft::disk_op::DiskReply;
 use crate::raft::log_compaction::LogCompaction;
@@ -53,7 +54,6 @@ pub use requests::{admission, membership_rules};
 pub use timers::Timer;
 
 use cluster::ClusterProtocols;
-use cluster::bootstrap::start_raft;
 use context::Context;
 use requests::RequestProtocols;
 use requests::pending_proposals::Proposer;
@@ -111,7 +111,7 @@ impl Member {
         let machine = StateMachine::new(&settings, Rc::clone(&state_machine), Rc::clone(&outbox));
         let network = Network::new(Rc::clone(&outbox), &settings, retention);
         let value_repair = ValueRepair::new(network.clone());
-        let raft = start_raft(&mut executor, &settings, network, log.clone(), machine);
+        let raft = Raft::start(&mut executor, &settings, network, log.clone(), machine);
         state_machine.borrow_mut().is_started = true;
         let proposer = proposer::ProposalQueue::default();
         executor.enter(|| proposer.run(&executor, raft.clone(), Rc::clone(&outbox)));
@@ -517,6 +517,3 @@ impl Member {
         true
     }
 }
-
-#[cfg(test)]
-mod tests;

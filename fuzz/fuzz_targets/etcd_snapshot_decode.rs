@@ -3,7 +3,6 @@
 
 #![no_main]
 
-use std::collections::BTreeMap;
 use std::io::{self, Cursor};
 use std::sync::LazyLock;
 
@@ -78,7 +77,7 @@ fn restore(bytes: &Vec<u8>) -> io::Result<State> {
     let mut checkpoint = Cursor::new(Vec::new());
     let mut import = Import::new(&mut checkpoint, metadata, 1)?;
     records.into_iter().try_for_each(|it| import.push(it))?;
-    import.finish(&BTreeMap::from([(1, Vec::new())]))?;
+    import.finish(raft::placeholder_metadata())?;
     let decoded =
         checkpoint::decode(checkpoint.get_ref()).expect("a restore writes what a start reads");
     Ok(raft::replay(Some(decoded), RecoveredLog::default()).expect("its metadata too"))

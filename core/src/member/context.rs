@@ -25,6 +25,7 @@ use crate::api::error::RequestError;
 use crate::api::response::ClientResponse;
 use crate::config::MemberConfig;
 use crate::member::Output;
+use crate::raft::Raft;
 use crate::raft::links::Link;
 use crate::raft::log_storage::LogStorage;
 use crate::raft::message::{Body, Forwarded, LeaseResponses, PeerMessage};
@@ -33,7 +34,7 @@ use crate::raft::outbox::SharedOutbox;
 use crate::raft::proposer;
 use crate::raft::runtime::Executor;
 use crate::raft::state_machine::StateMachineData;
-use crate::raft::types::{Raft, StoredMembership};
+use crate::raft::types::StoredMembership;
 use crate::sizes::Size;
 use crate::state::published::Published;
 

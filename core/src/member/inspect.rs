@@ -1,9 +1,21 @@
-//! Read-only access to a member's internals, for tests, the simulator and the flight recorder.
+//! Access to a member's internals, for the tests and the simulator.
 
-use std::cell::Ref;
+use std::cell::{Ref, RefCell};
+use std::rc::Rc;
+use std::time::Duration;
 
-use super::Member;
+use super::cluster::attributes::AttributePublisher;
+use super::requests::membership_change::remaining_members;
+use super::{Member, Stop, Timer};
+use crate::api::command::Command;
+use crate::api::join::{JoinRequest, JoinResponse};
+use crate::config::MemberConfig;
+use crate::raft::Raft;
+use crate::raft::log_storage::LogStorage;
+use crate::raft::message::Notice;
 use crate::raft::metrics;
+use crate::raft::network::Reply;
+use crate::raft::outbox::SharedOutbox;
 use crate::raft::state_machine::StateMachineData;
 use crate::raft::types::{Entry, LogId, StoredMembership};
 
@@ -70,5 +82,104 @@ impl Member {
     /// If one is broken.
     pub fn validate(&self) {
         self.cx.state_machine.borrow().state.validate();
+    }
+}
+
+/// What only the member's own tests use, to look at one protocol or to reach a state that no input leads to.
+#[doc(hidden)]
+impl Member {
+    pub fn config(&self) -> &MemberConfig {
+        &self.cx.config
+    }
+
+    pub fn raft(&self) -> &Raft {
+        &self.cx.raft
+    }
+
+    pub fn log(&self) -> &LogStorage {
+        &self.cx.log
+    }
+
+    pub fn shared_state(&self) -> &Rc<RefCell<StateMachineData>> {
+        &self.cx.state_machine
+    }
+
+    pub fn outbox(&self) -> &SharedOutbox {
+        &self.cx.outbox
+    }
+
+    pub fn deadline_of(&self, timer: Timer) -> Option<Duration> {
+        self.timers().into_iter().find(|it| it.0 == timer)?.1
+    }
+
+    pub fn proposal_counts(&self) -> (usize, usize) {
+        self.requests.proposals.counts()
+    }
+
+    pub fn has_no_lock_calls(&self) -> bool {
+        self.requests.lock_keys.is_idle()
+    }
+
+    pub fn is_receiving_snapshot(&self) -> bool {
+        self.storage.snapshot_install.is_receiving()
+    }
+
+    pub fn keeps_log_for(&self, peer: u64) -> bool {
+        self.storage.log_compaction.retained_for().contains(&peer)
+    }
+
+    pub fn has_dropped_out(&self) -> bool {
+        self.cluster.drop_out.refuses_clients()
+    }
+
+    pub fn is_confirmed_corrupt(&self) -> bool {
+        self.cluster.corruption_check.is_confirmed()
+    }
+
+    pub fn can_list_members_after(&self, index: u64) -> bool {
+        remaining_members(&self.cx, index).is_some()
+    }
+
+    pub fn join_response(&self, request: &JoinRequest) -> JoinResponse {
+        self.cluster.reconciler.response(&self.cx, request)
+    }
+
+    pub fn directory_claim_of(&self, peer: u64) -> Option<Stop> {
+        self.cluster.peer_directories.claim_of(&self.cx, peer)
+    }
+
+    pub fn config_mut(&mut self) -> &mut MemberConfig {
+        &mut self.cx.config
+    }
+
+    pub fn set_released_bytes_min(&mut self, bytes: u64) {
+        self.storage.eviction.released_bytes_min = bytes;
+    }
+
+    pub fn would_publish_attributes(&mut self, is_mute: bool) -> bool {
+        let proposal = AttributePublisher::default().poll(&mut self.cx, is_mute, true);
+        proposal.is_some()
+    }
+
+    pub fn send_snapshot_unasked(&self, to: u64) {
+        self.storage.value_repair.send_snapshot(&self.cx, to);
+    }
+
+    pub fn inject_discovery_reply(&mut self, from: u64, reply: &Reply) {
+        let discovery = &mut self.cluster.member_discovery;
+        discovery.handle_reply(&self.cx, from, reply);
+    }
+
+    pub fn inject_notice(&mut self, from: u64, notice: Notice) {
+        self.handle_notice(from, notice);
+    }
+
+    pub fn inject_serving_peer(&mut self, peer: u64) {
+        self.stop_if_outgrown(peer, true);
+    }
+
+    pub fn inject_forwarded_proposal(&mut self, from: u64, term: u64, command: Command) {
+        let proposals = &mut self.requests.proposals;
+        proposals.accept(&self.cx, from, 1, term, (7, command));
     }
 }

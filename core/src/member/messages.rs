@@ -47,9 +47,7 @@ impl Member {
             .handle_handshake(&self.cx, from, version);
         if self.cx.is_leader() {
             // A member that has restarted would otherwise wait for the end of the pause in its replication.
-            let raft = self.cx.raft.clone();
-            self.cx
-                .spawn(async move { raft.trigger().reset_backoff([from]).await });
+            self.cx.raft.reset_backoff(&self.cx.executor, from);
         }
         self.stop_if_outgrown(from, false);
     }
@@ -255,12 +253,9 @@ impl Member {
                 return self.cx.outbox.borrow_mut().reply(from, call, reply);
             }
         }
-        let (raft, outbox) = (self.cx.raft.clone(), Rc::clone(&self.cx.outbox));
-        let log = self.cx.log.clone();
-        self.cx.spawn(async move {
-            let reply = rpc::serve(&raft, &log, request).await;
-            outbox.borrow_mut().reply(from, call, reply);
-        });
+        let cx = &self.cx;
+        let handles = (cx.raft.clone(), cx.log.clone(), Rc::clone(&cx.outbox));
+        rpc::serve(&cx.executor, handles, (from, call), request);
     }
 
     /// Returns whether raft may get this request, as far as elections are concerned. Otherwise the call has been handled.
@@ -296,9 +291,7 @@ impl Member {
         if has_other_leader(metrics::vote(&self.cx.raft), append.vote) {
             // This member has heard of a leader on old volumes, and has none of its entries. Raft would reject the sender
             // for the rest of the term, so a new term is needed.
-            let raft = self.cx.raft.clone();
-            self.cx
-                .spawn(async move { raft.trigger().elect(false).await });
+            self.cx.raft.campaign(&self.cx.executor, false);
             let reply = Reply::Failed("this term has another leader".into());
             self.cx.outbox.borrow_mut().reply(from, call, reply);
             return false;

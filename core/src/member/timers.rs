@@ -77,7 +77,7 @@ impl Member {
         set.min_by_key(|(at, _)| *at)
     }
 
-    fn timers(&self) -> [(Timer, Option<Duration>); 27] {
+    pub(super) fn timers(&self) -> [(Timer, Option<Duration>); 27] {
         let cx = &self.cx;
         let raft = cx.executor.next_deadline().map(|at| at.to_epoch());
         let raft_tasks = (!cx.executor.is_idle()).then_some(cx.now);

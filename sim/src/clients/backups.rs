@@ -5,7 +5,7 @@ mod continuity;
 mod forks;
 mod partial;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Cursor};
 use std::time::Duration;
 
@@ -161,7 +161,8 @@ pub(crate) fn restored_checkpoint(
         bytes_of(Export::snapshot(state, LeaseTime::Remaining)),
         Cursor::default(),
     );
-    import(&[file], None, |_| (), &mut checkpoint)?.finish(members)?;
+    import(&[file], None, |_| (), &mut checkpoint)?
+        .finish(raft::restored_metadata(members, &BTreeSet::new()))?;
     Ok(checkpoint.into_inner())
 }
 
@@ -199,7 +200,7 @@ fn restore(
     let mut checkpoint = Cursor::new(Vec::new());
     let mut import = import(files, to_revision, change, &mut checkpoint)?;
     let fingerprint = import.fingerprint()?;
-    let imported = import.finish(&BTreeMap::from([(1, Vec::new())]))?;
+    let imported = import.finish(raft::placeholder_metadata())?;
     // A server reads a large checkpoint in pieces that end anywhere.
     let mut decoder = checkpoint::Decoder::new();
     let mut pieces = checkpoint

@@ -66,8 +66,7 @@ impl CheckQuorum {
             if is_blocked {
                 return;
             }
-            let raft = cx.raft.clone();
-            cx.spawn(async move { raft.trigger().heartbeat().await });
+            cx.raft.heartbeat(&cx.executor);
         }
     }
 

@@ -156,8 +156,7 @@ impl ElectionTimer {
             return false;
         }
         self.restart(cx, State::Campaigning);
-        let (raft, pre_vote) = (cx.raft.clone(), cx.config.pre_vote);
-        cx.spawn(async move { raft.trigger().elect(pre_vote).await });
+        cx.raft.campaign(&cx.executor, cx.config.pre_vote);
         true
     }
 

@@ -128,8 +128,7 @@ impl LeaderTransfer {
             return false;
         }
         self.transferred_in = Some(cx.term());
-        let raft = cx.raft.clone();
-        cx.spawn(async move { raft.trigger().transfer_leader(to).await });
+        cx.raft.transfer_leader(&cx.executor, to);
         true
     }
 }

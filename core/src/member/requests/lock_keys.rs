@@ -185,7 +185,6 @@ impl LockKeys {
     }
 
     /// Whether no call and no cleanup is left.
-    #[cfg(test)]
     pub(crate) fn is_idle(&self) -> bool {
         self.calls.is_empty() && self.keys.is_empty() && self.due.is_empty()
     }

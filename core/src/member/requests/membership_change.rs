@@ -443,12 +443,8 @@ impl MembershipChanges {
     fn start(&mut self, cx: &Context, step: MembershipStep, running: Running) {
         let earlier = self.running.replace(running);
         assert!(earlier.is_none(), "one membership change runs at a time");
-        let (raft, result) = (cx.raft.clone(), Rc::clone(&self.result));
         let base = *cx.state_machine.borrow().membership.log_id();
-        cx.spawn(async move {
-            let finished = step.run(raft, base).await;
-            *result.borrow_mut() = Some(finished);
-        });
+        step.start(&cx.executor, cx.raft.clone(), base, Rc::clone(&self.result));
     }
 }
 

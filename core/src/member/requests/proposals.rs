@@ -588,7 +588,6 @@ impl Proposals {
     }
 
     /// The number of pending proposals, and of those that the leader has applied.
-    #[cfg(test)]
     pub(crate) fn counts(&self) -> (usize, usize) {
         (self.pending.len(), self.applied_by_leader_count)
     }

@@ -22,7 +22,7 @@ use crate::api::response::ClientResponse;
 use crate::member::context::{Context, RESEND_INTERVAL};
 use crate::member::kept::Kept;
 use crate::raft::message::Forwarded;
-use crate::raft::read_index::read_index;
+use crate::raft::read_index::{NumberedResult, request_read_index};
 use crate::raft::request_id::first_request_id;
 
 mod quorum_check;
@@ -50,9 +50,6 @@ pub(crate) struct ReadIndex {
     /// The number of read indexes that this process has obtained.
     confirmed: u64,
 }
-
-/// The number of a request and its read index.
-type NumberedResult = (u64, Result<u64, RequestError>);
 
 struct Waiter {
     deadline: Duration,
@@ -267,10 +264,7 @@ impl ReadIndex {
             return cx.send(leader.id, number, Forwarded::ReadIndexRequest);
         }
         let (raft, results) = (cx.raft.clone(), Rc::clone(&self.results));
-        cx.spawn(async move {
-            let result = read_index(&raft).await;
-            results.borrow_mut().push_back((number, result));
-        });
+        request_read_index(&cx.executor, raft, number, results);
     }
 
     /// Handles finished requests, and responds to the reads that can proceed or have timed out. Returns the lease

@@ -128,7 +128,6 @@ impl SnapshotInstall {
     }
 
     /// Whether a snapshot is arriving.
-    #[cfg(test)]
     pub(crate) fn is_receiving(&self) -> bool {
         self.incoming.is_receiving()
     }

@@ -98,12 +98,8 @@ impl ValueRepair {
     pub(crate) fn send_snapshot(&self, cx: &Context, to: u64) {
         if cx.is_leader() && metrics::leads(&cx.raft) {
             let snapshot = cx.state_machine.borrow().snapshot();
-            cx.spawn(self.network.clone().send_snapshot(
-                cx.raft.clone(),
-                to,
-                metrics::vote(&cx.raft),
-                snapshot,
-            ));
+            let network = self.network.clone();
+            network.send_snapshot(&cx.executor, cx.raft.clone(), to, snapshot);
         }
     }
 

@@ -3,6 +3,7 @@
 //! Everything that is slow or can be rejected happens in temporary files. The data directory is created only
 //! afterwards.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::hash::{BuildHasher, RandomState};
 use std::io;
@@ -13,7 +14,7 @@ use anyhow::{Context, Result, bail, ensure};
 use chrono::{DateTime, Utc};
 use metastore_core::backup::RecoveryPoint;
 use metastore_core::etcd_snapshot::Imported;
-use metastore_core::raft::RESTORED_INDEX;
+use metastore_core::raft::{self, RESTORED_INDEX};
 use metastore_disk::checkpoint_file::Checkpoints;
 use metastore_disk::data_dir::etcd::write_marker;
 use metastore_disk::data_dir::{DataDir, MemberIdentity};
@@ -219,7 +220,10 @@ impl Destination {
             leases,
             missing_leases,
             is_auth_enabled,
-        } = import.finish(&members.collect())?;
+        } = import.finish(raft::restored_metadata(
+            &members.collect(),
+            &BTreeSet::new(),
+        ))?;
         checkpoint.as_file().sync_all()?;
         let (name, cluster_id) = (&config.name, ids.cluster_id);
         let identity = MemberIdentity::new(cluster_id, ids.members[name], name.clone());

@@ -11,6 +11,7 @@ use metastore_core::conversion::{
     EtcdMember, Log, LogPosition, Membership, Offer, Prepared, Replay, WalReader,
 };
 use metastore_core::etcd_snapshot::{FileChain, RaftMetadata};
+use metastore_core::raft;
 use metastore_disk::data_dir::etcd::EtcdDir;
 use metastore_server::config::Config;
 
@@ -119,10 +120,10 @@ impl Source {
             .filter(|it| it.is_learner)
             .map(|it| it.id)
             .collect();
-        let imported = import.finish_with_learners(
+        let imported = import.finish(raft::restored_metadata(
             &members.map(|it| (it.id, it.peer_urls.clone())).collect(),
             &learners,
-        )?;
+        ))?;
         tracing::info!(
             revision = imported.revision,
             keys = imported.keys,

@@ -1,6 +1,5 @@
 //! Converts a snapshot file and the change files that follow it into a checkpoint.
 
-use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, Seek, Write};
 use std::path::Path;
@@ -13,6 +12,7 @@ use metastore_core::api::lease::TTL_SECONDS_MAX;
 use metastore_core::conversion::Replay;
 use metastore_core::etcd_snapshot::{FileChain, Import, Imported, REVISION_MAX, ReadAt};
 use metastore_core::mvcc::Record;
+use metastore_core::raft;
 
 use super::file::SnapshotFile;
 use super::progress::Progress;
@@ -119,7 +119,7 @@ impl Conversion {
     /// Runs the remaining steps of a restore and discards the output.
     pub(crate) fn check(self) -> Result<Imported> {
         let import = self.import(io::empty())?;
-        Ok(import.finish(&BTreeMap::from([(1, Vec::new())]))?)
+        Ok(import.finish(raft::placeholder_metadata())?)
     }
 
     fn read(&mut self, file: &SnapshotFile, mut observe: impl FnMut(&Record)) -> io::Result<()> {

@@ -1,10 +1,10 @@
 //! Backups and restores that are incomplete: up to a revision, with a file that is missing or damaged, or to a full disk.
 
-use std::collections::BTreeMap;
 use std::io::{self, Cursor};
 
 use metastore_checkers::revision_history::RevisionHistory;
 use metastore_core::etcd_snapshot::{Database, Export, FileChain, LeaseTime};
+use metastore_core::raft;
 use metastore_core::state::StateView;
 use metastore_proto::etcdserverpb::RangeRequest;
 
@@ -103,7 +103,7 @@ pub(super) fn check_full_disk(
     }
     let mut disk = vec![0; rng.index(checkpoint_bytes * 9 / 10)];
     let import = import(&[file], None, |_| (), Cursor::new(&mut disk[..]));
-    match import.and_then(|it| it.finish(&BTreeMap::from([(1, Vec::new())]))) {
+    match import.and_then(|it| it.finish(raft::placeholder_metadata())) {
         Err(error) if error.kind() == io::ErrorKind::WriteZero => Ok(()),
         other => Err(format!(
             "a restore to a full disk yields {:?}",

@@ -9,13 +9,13 @@ use crate::command::{Child, Failure};
 use crate::tools::CARGO_MUTANTS;
 
 /// The replicated state, the member and the WAL.
-const SCOPE: &str = "-f core/src/state.rs -f core/src/state/** -f core/src/mvcc/** -f core/src/auth/** \
-    -e core/src/auth/token.rs -f core/src/raft/state_machine.rs -f core/src/member.rs -f core/src/member/** \
-    -f core/src/storage/wal.rs -f core/src/storage/wal/** -f shell/disk/src/wal_* -f shell/disk/src/wal_file/**";
+const SCOPE: &str = "-f core/store/src/state.rs -f core/store/src/state/** -f core/store/src/mvcc/** -f core/store/src/auth/** \
+    -e core/store/src/auth/token.rs -f core/raft/src/state_machine.rs -f core/src/member.rs -f core/src/member/** \
+    -f core/store/src/storage/wal.rs -f core/store/src/storage/wal/** -f shell/disk/src/wal_* -f shell/disk/src/wal_file/**";
 
 /// Returns up to `count` mutants that compile, in an order that depends on `seed`.
 pub(super) fn draw(seed: u64, count: usize) -> Result<Vec<Mutant>, Failure> {
-    let arguments = format!("mutants --list --diff -p metastore-core -p metastore-disk {SCOPE}");
+    let arguments = format!("mutants --list --diff --workspace {SCOPE}");
     let listed = Child::new(CARGO_MUTANTS.path()?.display().to_string(), &arguments).output()?;
     let mut mutants = parse(&listed, &read);
     println!("drawing {count} of {} mutants", mutants.len());

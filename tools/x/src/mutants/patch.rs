@@ -5,7 +5,7 @@
 //! found by: answers, bank
 //! seeds: 100
 //! set: members=3,key_clients=1
-//! --- core/src/mvcc/write.rs
+//! --- core/store/src/mvcc/write.rs
 //! @@ fn commit
 //! -self.store.view.revision += 1
 //! +()

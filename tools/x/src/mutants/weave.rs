@@ -58,11 +58,14 @@ pub(super) fn weave(
         }
     }
     let names: Vec<&str> = mutants.iter().map(|it| &*it.name).collect();
-    let switch = (
-        ROOT.to_owned(),
-        SWITCH.replace("ALL", &format!("{names:?}")),
-    );
-    for (file, items) in mutants.iter().flat_map(|it| &it.items).chain([&switch]) {
+    let switch = SWITCH.replace("ALL", &format!("{names:?}"));
+    let roots = [
+        ("core/store/src/lib.rs", &*switch),
+        ("core/raft/src/lib.rs", RAFT_IMPORT),
+        ("core/src/lib.rs", CORE_IMPORT),
+    ]
+    .map(|(file, items)| (file.to_owned(), items.to_owned()));
+    for (file, items) in mutants.iter().flat_map(|it| &it.items).chain(&roots) {
         let source = files.remove(file).map_or_else(|| read(file), Ok)?;
         files.insert(file.clone(), source + items);
     }
@@ -103,9 +106,12 @@ pub(super) fn mutant_at(woven: &str, line: usize) -> Option<usize> {
 }
 
 const BEGIN: &str = "if metastore_core::mutant::is(";
-const ROOT: &str = "core/src/lib.rs";
+/// These give the switch the same path in all crates.
+const RAFT_IMPORT: &str = "extern crate metastore_store as metastore_core;\n";
+const CORE_IMPORT: &str =
+    "extern crate self as metastore_core;\npub use metastore_store::mutant;\n";
 
-/// Code that is added to the copy of the core. The variable `MUTANT` holds the names of the active mutants, one per
+/// Code that is added to the copy of the store. The variable `MUTANT` holds the names of the active mutants, one per
 /// line. If it is empty, a run prints which mutants it reaches. If it is not set, the copy behaves like the original.
 const SWITCH: &str = r#"
 extern crate self as metastore_core;

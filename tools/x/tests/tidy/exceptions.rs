@@ -8,7 +8,7 @@ pub(crate) const LONG_FILES: &[(&str, usize)] = &[];
 /// Functions longer than a function may be, as `path::name`, with their exact lengths.
 pub(crate) const LONG_FUNCTIONS: &[(&str, usize)] = &[
     (
-        "core/src/raft/runtime/tests/cost.rs::cost_of_the_hot_paths",
+        "core/raft/src/runtime/tests/cost.rs::cost_of_the_hot_paths",
         77,
     ),
     (
@@ -48,22 +48,22 @@ pub(crate) const IMPORTS: &[Exception] = &[
         why: "part of what an id of a new member is made of, as etcd makes it; a taken id is refused",
     },
     Exception {
-        file: "core/src/raft/runtime/wake.rs",
+        file: "core/raft/src/runtime/wake.rs",
         path: "std::thread",
         why: "asserts that a waker is used on the executor's own thread; starts none",
     },
     Exception {
-        file: "core/src/raft/runtime/tests.rs",
+        file: "core/raft/src/runtime/tests.rs",
         path: "std::thread",
         why: "shows that a waker refuses a second thread",
     },
     Exception {
-        file: "core/src/raft/runtime/tests/cost.rs",
+        file: "core/raft/src/runtime/tests/cost.rs",
         path: "std::time::Instant",
         why: "an ignored test that measures",
     },
     Exception {
-        file: "core/src/mvcc/work/tests/cost.rs",
+        file: "core/store/src/mvcc/work/tests/cost.rs",
         path: "std::time::Instant",
         why: "an ignored test that measures",
     },

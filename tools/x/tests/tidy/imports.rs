@@ -38,15 +38,18 @@ const BANS: &[Ban] = &[
     },
     Ban {
         inside: &[""],
-        except: &["core/src/raft.rs", "core/src/raft/"],
+        except: &["core/raft/src/lib.rs", "core/raft/src/"],
         paths: &["openraft", "openraft_rt"],
-        why: "openraft ends at core/src/raft",
+        why: "openraft ends at core/raft/src",
     },
     Ban {
         inside: &[""],
-        except: &["core/src/storage/codec.rs", "core/src/storage/codec/"],
+        except: &[
+            "core/store/src/storage/codec.rs",
+            "core/store/src/storage/codec/",
+        ],
         paths: &["bincode"],
-        why: "one module knows bincode: core/src/storage/codec.rs",
+        why: "one module knows bincode: core/store/src/storage/codec.rs",
     },
     Ban {
         inside: &["shell/src/", "shell/cli/", "shell/client/"],
@@ -384,9 +387,9 @@ mod tests {
     #[test]
     fn a_library_is_named_in_its_own_room_only() {
         for (library, home) in [
-            ("openraft", "core/src/raft/types.rs"),
-            ("openraft", "core/src/raft.rs"),
-            ("bincode", "core/src/storage/codec.rs"),
+            ("openraft", "core/raft/src/types.rs"),
+            ("openraft", "core/raft/src/lib.rs"),
+            ("bincode", "core/store/src/storage/codec.rs"),
             ("madsim", "sim/src/net.rs"),
         ] {
             let text = format!("use {library}::Thing;");

@@ -76,19 +76,23 @@ mod tests {
             "use crate::{api::key::Key, watch::Hub};",
             "fn a() { crate::raft::start(); }",
         ] {
-            assert_eq!(count("core/src/mvcc/store.rs", text), 1, "{text}");
+            assert_eq!(count("core/store/src/mvcc/store.rs", text), 1, "{text}");
             assert_eq!(
                 count("core/src/member/requests/lessor.rs", text),
                 0,
                 "{text}"
             );
-            assert_eq!(count("core/src/mvcc/store/tests.rs", text), 0, "{text}");
+            assert_eq!(
+                count("core/store/src/mvcc/store/tests.rs", text),
+                0,
+                "{text}"
+            );
         }
     }
 
     #[test]
     fn a_file_outside_of_the_layers_is_found() {
         assert_eq!(count("core/src/other.rs", ""), 1);
-        assert_eq!(count("core/src/watch.rs", ""), 0);
+        assert_eq!(count("core/store/src/watch.rs", ""), 0);
     }
 }

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use super::{ElectionTimer, JITTER, State};
 use crate::member::context::Context;
+use crate::raft::metrics;
 use crate::raft::types::{VoteRequest, VoteResponse};
-use crate::raft::{metrics, rpc};
 
 /// The time between the first pre-votes of two followers.
 const STAGGER: Duration = Duration::from_millis(10);
@@ -63,7 +63,7 @@ impl ElectionTimer {
         });
         self.restart(cx, State::Waiting);
         self.unleased_vote = Some(vote);
-        cx.spawn(rpc::end_lease(cx.raft.clone(), vote));
+        cx.raft.end_lease(&cx.executor, vote);
         true
     }
 

@@ -1,0 +1,85 @@
+//! The cluster version during upgrades and rollbacks.
+
+use super::*;
+use metastore_core::api::command::MemberAttributes;
+use metastore_core::state::cluster::{OLDEST_VERSION, VERSION};
+
+const OLD: Option<u32> = Some(OLDEST_VERSION);
+const NEW: Option<u32> = Some(VERSION);
+const DOWN: Option<u32> = None;
+
+impl Cluster {
+    /// Stops or restarts each member that is to run another release, and returns the cluster version that results.
+    fn run_releases(&mut self, releases: [Option<u32>; 3]) -> Option<u32> {
+        for (id, release) in (1..).zip(releases) {
+            if self.members.get(&id).map(|it| it.config().version) != release {
+                self.members.remove(&id);
+            }
+        }
+        for (id, release) in (1..).zip(releases) {
+            if let Some(version) = release.filter(|_| !self.members.contains_key(&id)) {
+                self.start_release(id, version);
+            }
+        }
+        self.pass(Duration::from_secs(10));
+        self.members
+            .values()
+            .map(|it| it.published().cluster.version)
+            .max()
+    }
+
+    fn start_release(&mut self, id: u64, version: u32) {
+        let others = Vec::from_iter(self.members.keys().copied());
+        self.start_with(MemberConfig {
+            version,
+            attributes: Some(MemberAttributes {
+                member_id: id,
+                version,
+                ..MemberAttributes::default()
+            }),
+            ..settings(
+                id,
+                3,
+                u32::try_from(self.now.as_secs()).expect("a short test"),
+            )
+        });
+        for other in others {
+            self.shake_hands(id, other);
+            self.shake_hands(other, id);
+        }
+    }
+}
+
+#[test]
+fn the_version_rises_only_when_all_members_run_the_new_release_together() {
+    let releases = [OLD, NEW, DOWN];
+    let all = (0..27).map(|it| [it % 3, it / 3 % 3, it / 9].map(|it| releases[it]));
+    let mixed = Vec::from_iter(all.filter(|it| *it != [NEW; 3]));
+    for first in &mixed {
+        let mut cluster = Cluster::new(0);
+        cluster.run_releases([OLD; 3]);
+        for second in &mixed {
+            for step in [first, second] {
+                assert!(cluster.run_releases(*step) <= OLD, "{first:?}, {second:?}");
+            }
+        }
+        assert_eq!(cluster.run_releases([NEW; 3]), NEW, "{first:?}");
+    }
+}
+
+#[test]
+fn the_handshakes_of_strangers_do_not_hold_the_version_back() {
+    let mut cluster = Cluster::new(0);
+    cluster.run_releases([OLD; 3]);
+    cluster.run_releases([NEW, NEW, OLD]);
+    for from in 10..200 {
+        let handshake = Input::Handshake {
+            from,
+            directory: from,
+            known: Directories::new(),
+            version: OLDEST_VERSION,
+        };
+        cluster.handle(1, handshake);
+    }
+    assert_eq!(cluster.run_releases([NEW; 3]), NEW);
+}
