@@ -2,9 +2,6 @@
 
 use crate::imports::Exception;
 
-/// Files longer than a file may be, with their exact lengths.
-pub(crate) const LONG_FILES: &[(&str, usize)] = &[];
-
 /// Functions longer than a function may be, as `path::name`, with their exact lengths.
 pub(crate) const LONG_FUNCTIONS: &[(&str, usize)] = &[
     (

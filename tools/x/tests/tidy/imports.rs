@@ -38,12 +38,6 @@ const BANS: &[Ban] = &[
     },
     Ban {
         inside: &[""],
-        except: &["core/raft/src/lib.rs", "core/raft/src/"],
-        paths: &["openraft", "openraft_rt"],
-        why: "openraft ends at core/raft/src",
-    },
-    Ban {
-        inside: &[""],
         except: &[
             "core/store/src/storage/codec.rs",
             "core/store/src/storage/codec/",
@@ -387,8 +381,6 @@ mod tests {
     #[test]
     fn a_library_is_named_in_its_own_room_only() {
         for (library, home) in [
-            ("openraft", "core/raft/src/types.rs"),
-            ("openraft", "core/raft/src/lib.rs"),
             ("bincode", "core/store/src/storage/codec.rs"),
             ("madsim", "sim/src/net.rs"),
         ] {

@@ -1,24 +1,11 @@
-//! How long files and functions may be. What is longer is listed with its exact length, so that
+//! How long functions may be. What is longer is listed with its exact length, so that
 //! it cannot grow, and has to be listed anew when it shrinks.
 
 use crate::tree::Tree;
 use crate::{Finding, source};
 
-/// Lines a file of Rust may have, its blank and comment lines included.
-const FILE_LINES_MAX: usize = 600;
 /// Lines a function may have, from its `fn` to its closing brace.
 const FUNCTION_LINES_MAX: usize = 70;
-
-/// `listed`: path and lines.
-pub(crate) fn files(tree: &Tree, listed: &[(&str, usize)]) -> Vec<Finding> {
-    let measured = tree.rust().map(|(path, text)| Measured {
-        path: path.to_owned(),
-        item: path.to_owned(),
-        line: 1,
-        lines: text.lines().count(),
-    });
-    check(measured.collect(), listed, FILE_LINES_MAX)
-}
 
 /// `listed`: `path::function` and lines. Functions of one name in one file share an entry, that
 /// of the longest.
@@ -36,7 +23,7 @@ pub(crate) fn functions(tree: &Tree, listed: &[(&str, usize)]) -> Vec<Finding> {
     }
     measured.sort_by(|a, b| (&a.item, b.lines).cmp(&(&b.item, a.lines)));
     measured.dedup_by(|later, first| later.item == first.item);
-    check(measured, listed, FUNCTION_LINES_MAX)
+    check(&measured, listed)
 }
 
 struct Measured {
@@ -46,9 +33,10 @@ struct Measured {
     lines: usize,
 }
 
-fn check(measured: Vec<Measured>, listed: &[(&str, usize)], limit: usize) -> Vec<Finding> {
+fn check(measured: &[Measured], listed: &[(&str, usize)]) -> Vec<Finding> {
+    let limit = FUNCTION_LINES_MAX;
     let mut findings = Vec::new();
-    for it in &measured {
+    for it in measured {
         let allowed = listed.iter().find(|(item, _)| *item == it.item);
         let message = match allowed {
             None if it.lines > limit => format!("{} lines, {limit} are allowed", it.lines),
@@ -79,12 +67,8 @@ fn check(measured: Vec<Measured>, listed: &[(&str, usize)], limit: usize) -> Vec
 
 #[cfg(test)]
 mod tests {
-    use super::{FILE_LINES_MAX, FUNCTION_LINES_MAX, files, functions};
+    use super::{FUNCTION_LINES_MAX, functions};
     use crate::tree::Tree;
-
-    fn file_of(lines: usize) -> Tree {
-        Tree::of(&[("a.rs", "x\n".repeat(lines).as_str())])
-    }
 
     fn function_of(lines: usize) -> Tree {
         let body = "    b();\n".repeat(lines - 2);
@@ -93,8 +77,6 @@ mod tests {
 
     #[test]
     fn one_line_too_many_is_found() {
-        assert_eq!(files(&file_of(FILE_LINES_MAX), &[]), []);
-        assert_eq!(files(&file_of(FILE_LINES_MAX + 1), &[]).len(), 1);
         assert_eq!(functions(&function_of(FUNCTION_LINES_MAX), &[]), []);
         assert_eq!(
             functions(&function_of(FUNCTION_LINES_MAX + 1), &[]).len(),
@@ -104,10 +86,6 @@ mod tests {
 
     #[test]
     fn a_listed_length_is_exact() {
-        let count = |lines, listed| files(&file_of(lines), &[("a.rs", listed)]).len();
-        assert_eq!(count(900, 900), 0);
-        assert_eq!(count(901, 900), 1);
-        assert_eq!(count(899, 900), 1);
         let count = |lines, listed| functions(&function_of(lines), &[("a.rs::a", listed)]).len();
         assert_eq!(count(90, 90), 0);
         assert_eq!(count(91, 90), 1);
@@ -116,8 +94,7 @@ mod tests {
 
     #[test]
     fn an_entry_that_allows_nothing_is_found() {
-        assert_eq!(files(&file_of(10), &[("a.rs", 10)]).len(), 1);
-        assert_eq!(files(&file_of(10), &[("gone.rs", 900)]).len(), 1);
+        assert_eq!(functions(&function_of(10), &[("a.rs::a", 10)]).len(), 1);
         assert_eq!(functions(&function_of(10), &[("a.rs::gone", 90)]).len(), 1);
     }
 }

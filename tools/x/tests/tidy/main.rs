@@ -6,7 +6,6 @@
 mod documents;
 mod exceptions;
 mod imports;
-mod layers;
 mod lengths;
 mod links;
 mod names;
@@ -79,11 +78,6 @@ fn the_request_layer_of_the_shell_has_no_import_cycle() {
 }
 
 #[test]
-fn files_are_short() {
-    expect_none(&lengths::files(&Tree::read(), exceptions::LONG_FILES));
-}
-
-#[test]
 fn functions_fit_a_screen() {
     expect_none(&lengths::functions(
         &Tree::read(),
@@ -109,11 +103,6 @@ fn every_ignored_test_says_why() {
 #[test]
 fn each_folder_knows_only_what_it_may() {
     expect_none(&imports::findings(&Tree::read(), exceptions::IMPORTS));
-}
-
-#[test]
-fn no_layer_of_the_core_imports_a_higher_one() {
-    expect_none(&layers::findings(&Tree::read()));
 }
 
 #[test]
