@@ -24,7 +24,7 @@ jobs:
     timeout-minutes: 60
     steps:
       - uses: actions/checkout@v5
-      - run: cargo test --locked --package metastore-core --lib
+      - run: cargo test --locked --package metastore-store --package metastore-raft --package metastore-core
       - run: cargo build --locked
       - run: |
           target/debug/metastore &

@@ -221,7 +221,7 @@ impl Run<'_> {
         }
         panic!(
             "operation {index} has different responses; replay: METASTORE_TEST_SEED={seed} METASTORE_TEST_OPS={} \
-             METASTORE_TEST_ETCD={} cargo test -p metastore --test differential {} -- --include-ignored --nocapture",
+             METASTORE_TEST_ETCD={} cargo test --test differential {} -- --include-ignored --nocapture",
             self.operations,
             self.etcd.display(),
             self.test

@@ -30,7 +30,7 @@ const PARTS: &[Part] = &[
     ("mutants", || x("mutants --seeds 300")),
     ("drawn-mutants", || x(&format!("mutants --draw {}", std::process::id()))),
     ("processes", processes),
-    ("full-stores", || cargo_test("--test integration -- --ignored ::nightly_").run()),
+    ("full-stores", || cargo_test("--test processes -- --ignored ::nightly_").run()),
     ("robustness", || x("robustness --runs 200")),
     ("robustness-mutants", || x("robustness --mutants")),
     ("power-loss", || x("power-loss --runs 1000")),
@@ -110,14 +110,14 @@ fn processes() -> Outcome {
 }
 
 fn certificates() -> Outcome {
-    cargo_test("--test integration -- --ignored --nocapture generated_chains")
+    cargo_test("--test processes -- --ignored --nocapture generated_chains")
         .variable("METASTORE_TEST_SEED", std::process::id().to_string())
         .variable("METASTORE_TEST_CHAINS", "10000")
         .run()
 }
 
 fn cost() -> Outcome {
-    cargo_test("--test integration -- --ignored --nocapture process::cost")
+    cargo_test("--test processes -- --ignored --nocapture process::cost")
         .variable("METASTORE_TEST_PROGRAM", build_release()?)
         .run()
 }

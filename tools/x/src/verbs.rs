@@ -8,25 +8,18 @@ pub(crate) fn check(arguments: &[String]) -> Outcome {
     none(arguments)?;
     fmt(&[])?;
     lint_workspace()?;
-    Child::cargo("test --package metastore-core --package metastore-model --lib").run()
+    Child::cargo("test --package metastore-store --package metastore-raft --package metastore-core")
+        .run()
 }
 
-/// Tests the product. The tests of this package check the project's conventions, and are run by `tidy` instead. The load
-/// generator would change the features of crates that `cargo run` has built.
-const TEST: &str = "test --workspace --exclude x --exclude metastore-bench";
-
 pub(crate) fn cargo_test(more: &str) -> Child {
-    Child::cargo(TEST).arguments(&words(more))
+    Child::cargo("test").arguments(&words(more))
 }
 
 /// Returns the path of the server.
 pub(crate) fn build_release() -> Result<String, Failure> {
     Child::cargo("build --release --target-dir target --package metastore").run()?;
     Ok(at_root("target/release/metastore").display().to_string())
-}
-
-pub(crate) fn test(arguments: &[String]) -> Outcome {
-    cargo_test("--no-fail-fast").arguments(arguments).run()
 }
 
 pub(crate) fn fix(arguments: &[String]) -> Outcome {
@@ -43,7 +36,11 @@ pub(crate) fn fix(arguments: &[String]) -> Outcome {
 
 pub(crate) fn verify(arguments: &[String]) -> Outcome {
     none(arguments)?;
-    for part in [check, test, docs, deny, tidy] {
+    fmt(&[])?;
+    lint_workspace()?;
+    cargo_test("--no-fail-fast").run()?;
+    cargo_test("--test processes").run()?;
+    for part in [docs, deny, tidy] {
         part(&[])?;
     }
     Ok(())
@@ -155,7 +152,7 @@ pub(crate) fn releases(arguments: &[String]) -> Outcome {
         // etcd 3.5.16 itself breaks a guarantee that the differential test checks: it reports progress before a watcher's start.
         let is_compared = *release != "3.5.16";
         let conversions =
-            "--test integration -- --ignored --nocapture snapshots::conversion::histories";
+            "--test processes -- --ignored --nocapture snapshots::conversion::histories";
         let differential =
             "--test differential -- --include-ignored --nocapture every_response_equals_etcds";
         for tests in std::iter::once(conversions).chain(is_compared.then_some(differential)) {

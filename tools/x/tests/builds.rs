@@ -36,13 +36,17 @@ fn units(command: &str) -> BTreeSet<String> {
 }
 
 #[test]
-fn the_tests_reuse_the_build_of_cargo_run_and_the_load_generator_reuses_its_core() {
-    let run = units("build");
-    let tests = units("test --workspace --exclude x --exclude metastore-bench");
+fn the_tests_reuse_the_build_of_cargo_run_and_the_test_tools_reuse_its_core() {
+    let run = units("run");
+    let tests = units("test");
     let again: Vec<_> = run.difference(&tests).collect();
     assert!(again.is_empty(), "the tests do not reuse {again:?}");
 
     let core = run.iter().find(|it| it.starts_with("metastore-core-"));
-    let load_generator = units("test --workspace --exclude x --bin metastore-bench");
-    assert!(load_generator.contains(core.unwrap()));
+    let ci = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../.ci/run")).unwrap();
+    let tools = ci
+        .lines()
+        .find_map(|it| it.strip_prefix("readonly TOOLS=("));
+    let tools = tools.unwrap().trim_end_matches(')');
+    assert!(units(&format!("test {tools} --lib --bin metastore-bench")).contains(core.unwrap()));
 }

@@ -1,4 +1,4 @@
-//! The WAL reader and the agreement. `shell/tests/integration/snapshots/conversion.rs` compares the replay with etcd.
+//! The WAL reader and the agreement. `shell/tests/processes/snapshots/conversion.rs` compares the replay with etcd.
 
 mod members;
 mod verdicts;

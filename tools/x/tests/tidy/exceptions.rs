@@ -9,11 +9,11 @@ pub(crate) const LONG_FUNCTIONS: &[(&str, usize)] = &[
         77,
     ),
     (
-        "shell/tests/integration/api/errors/cases.rs::errors_of_single_requests",
+        "shell/tests/api/errors/cases.rs::errors_of_single_requests",
         92,
     ),
     (
-        "shell/tests/integration/api/errors/cases.rs::errors_of_transactions",
+        "shell/tests/api/errors/cases.rs::errors_of_transactions",
         148,
     ),
     (

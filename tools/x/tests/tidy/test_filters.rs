@@ -3,30 +3,45 @@
 use crate::tree::Tree;
 use crate::{Finding, source};
 
-/// Filters that are part of no function's name and of no path.
+/// Filters that are part of no function's name and of no path, among the tests that their command selects.
 pub(crate) fn findings(tree: &Tree) -> Vec<Finding> {
-    let mut names: Vec<String> = Vec::new();
+    let mut names: Vec<(&str, String)> = Vec::new();
     for (path, text) in tree.rust() {
-        names.push(path.to_owned());
+        names.push((path, path.to_owned()));
         let functions = source::functions(&source::code(text));
-        names.extend(functions.into_iter().map(|it| it.name));
+        names.extend(functions.into_iter().map(|it| (path, it.name)));
     }
     let mut findings = Vec::new();
     for (path, text) in tree.markdown() {
         for (index, line) in text.lines().enumerate() {
-            let commands = line.split('`').filter(|it| it.starts_with("cargo test -p"));
-            for filter in commands.filter_map(|it| it.rsplit(' ').next()) {
-                if !filter.starts_with('-') && !names.iter().any(|name| name.contains(filter)) {
-                    findings.push(Finding::at(
-                        path,
-                        index + 1,
-                        format!("no test matches {filter}"),
-                    ));
+            for command in line.split('`').filter(|it| it.starts_with("cargo test ")) {
+                let arguments = command.split(" -- ").next().unwrap_or(command);
+                let words: Vec<&str> = arguments.split(' ').collect();
+                let [.., before, filter] = words[..] else {
+                    continue;
+                };
+                let is_filter = !filter.starts_with('-') && !["-p", "--test"].contains(&before);
+                let matches =
+                    |(file, name): &(&str, String)| selects(&words, file) && name.contains(filter);
+                if is_filter && !names.iter().any(matches) {
+                    let message = format!("no test matches {filter}");
+                    findings.push(Finding::at(path, index + 1, message));
                 }
             }
         }
     }
     findings
+}
+
+/// Whether a command with these words runs the tests of `file`, as far as the suites of real processes decide that.
+fn selects(words: &[&str], file: &str) -> bool {
+    let suite = file
+        .strip_prefix("shell/tests/")
+        .and_then(|it| it.split('/').next());
+    match words.windows(2).find(|it| it[0] == "--test") {
+        Some(named) => file.contains(&format!("tests/{}", named[1])),
+        None => suite.is_none_or(|it| it == "api"),
+    }
 }
 
 #[test]
@@ -40,4 +55,18 @@ fn the_filter_of_a_renamed_test_is_found() {
     };
     assert_eq!(count("fn a_key_is_kept() {}"), 0);
     assert_eq!(count("fn a_key_stays() {}"), 1);
+}
+
+#[test]
+fn a_filter_for_another_suite_is_found() {
+    let count = |command| {
+        let test = ("shell/tests/processes/a.rs", "fn a_key_is_kept() {}");
+        findings(&Tree::of(&[("a.md", command), test])).len()
+    };
+    assert_eq!(
+        count("`cargo test --test processes is_kept -- --ignored`"),
+        0
+    );
+    assert_eq!(count("`cargo test --test api is_kept`"), 1);
+    assert_eq!(count("`cargo test is_kept`"), 1);
 }

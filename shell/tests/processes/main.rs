@@ -1,11 +1,9 @@
-//! Integration tests over real sockets. Each test starts its own servers and talks to them as a client, and the tests
-//! run in parallel.
+//! The tests with real processes that CI runs beyond those of `api`: clusters in trouble, limits, security, and the
+//! operator's tools. Each test starts its own servers and talks to them as a client, and the tests run in parallel.
 //!
 //! They form a single binary so that they are linked only once. Tests that need the whole machine have their own
-//! binaries, because cargo runs binaries one at a time: `rolling_restart`, `crash`, `chaos`, `differential` and
-//! `stalls`.
+//! binaries, because cargo runs binaries one at a time.
 
-mod api;
 mod cluster;
 mod etcdctl;
 mod operations;
