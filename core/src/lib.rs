@@ -12,7 +12,6 @@
 
 #![forbid(unsafe_code)]
 
-pub mod flight_recorder;
 pub mod member;
 pub mod peers;
 pub mod survey;

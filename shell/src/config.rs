@@ -168,8 +168,6 @@ pub struct Config {
     pub auto_compaction: AutoCompaction,
     /// Scheduled backups, or `None` if they are off.
     pub backup: Option<BackupConfig>,
-    /// The flight recorder, or `None` if it is off.
-    pub flight_recorder: Option<FlightRecorderConfig>,
     /// The access log, or `None` if it is off.
     pub access_log: Option<AccessLogConfig>,
     /// What `/console` offers.
@@ -182,15 +180,6 @@ pub struct Config {
     pub watch_progress_window: Duration,
     /// Serve the JSON gateway under /v3/.
     pub enable_grpc_gateway: bool,
-}
-
-/// The settings of the flight recorder, which keeps the member's recent inputs in a ring of files.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct FlightRecorderConfig {
-    /// The directory of the recordings.
-    pub dir: PathBuf,
-    /// How many bytes of events to keep, unless the store is larger than that. At least 1 MiB.
-    pub bytes: u64,
 }
 
 /// The settings of the access log, which records every call that reads or changes keys.

@@ -13,8 +13,7 @@
 //! | `cluster` | how a member finds, joins or bootstraps its cluster | `backup`, `peers`, `member`, `tls`, `transport` |
 //! | `backup` | periodic backups | `member`, `snapshot`, `tls` |
 //! | `peers` | the connections from and to other members | `member`, `overload`, `transport`, `tls` |
-//! | `member` | the member thread, which runs the core, and the queues to and from it | `flight_recorder`, `disk`, `overload`, `auth` |
-//! | `flight_recorder` | records the inputs of the core in a ring of files | |
+//! | `member` | the member thread, which runs the core, and the queues to and from it | `disk`, `overload`, `auth` |
 //! | `snapshot` | writes and checks etcd's snapshot files | |
 //! | `auth` | passwords and tokens | `overload` |
 //! | `tls` | certificates and handshakes | `transport` |
@@ -52,7 +51,6 @@ mod clients;
 mod cluster;
 mod disk;
 mod dispatch;
-mod flight_recorder;
 mod http;
 mod member;
 mod memory;

@@ -20,7 +20,6 @@
 //! | `drop` | frees replaced views |
 //! | `hashes` | hashes the history before each compaction, see `member/compaction_hashes.rs` |
 //! | `access-log` | writes the access log, see `access_log.rs` |
-//! | `flight-recorder` | writes the flight recording, see `flight_recorder.rs` |
 //! | `conn-N` | serve the connections of clients, see `server/connections.rs` |
 //! | tokio's own | run expensive reads, see `admission/blocking_read.rs`, and DNS lookups |
 //! | `tls-client`, `tls-peer` | do the TLS handshakes, see `tls.rs` |
@@ -83,8 +82,6 @@ use crate::disk::checkpoint_thread::Job;
 use crate::disk::troubles::Troubles;
 use crate::disk::wal_thread::WalThread;
 use crate::dispatch::Dispatcher;
-use crate::flight_recorder::FlightRecorder;
-use crate::flight_recorder::ring::Recording;
 use crate::member::compacted_views::CompactedViews;
 use crate::member::compaction_hashes::CompactionHashes;
 use crate::member::conflicts::Conflicts;
@@ -129,9 +126,6 @@ pub enum StartError {
     /// A file with keys for backups cannot be used.
     #[error("{0:#}")]
     BackupKeys(anyhow::Error),
-    /// The directory of the flight recorder cannot be used.
-    #[error("--flight-recorder: cannot record in {0}: {1}")]
-    FlightRecorder(PathBuf, io::Error),
     /// The directory of the access log cannot be used.
     #[error("--access-log: cannot write in {0}: {1}")]
     AccessLog(PathBuf, io::Error),
@@ -272,7 +266,6 @@ impl Server {
             compaction_hasher: shared.compaction_hashes.spawn()?,
             compacted_views: shared.compacted_views.clone(),
             compactions: backups.as_ref().and_then(|it| it.compaction_sender.clone()),
-            recorder: start_recorder(config, origin, identity.member_id)?,
             queues: queues.clone(),
             outbound: peers.outbound(),
             tokens: Arc::clone(&shared.auth.tokens),
@@ -519,23 +512,6 @@ fn open_backups(
     data: &DataDir,
 ) -> Result<Option<Backups>, StartError> {
     Backups::new(config, identity, &data.wal_dir()).map_err(StartError::Backup)
-}
-
-/// The flight recorder, if it is on. `origin` is the zero of the member's time.
-fn start_recorder(
-    config: &Config,
-    origin: Instant,
-    member_id: u64,
-) -> Result<Option<FlightRecorder>, StartError> {
-    let Some(ring) = &config.flight_recorder else {
-        return Ok(None);
-    };
-    let recording = Recording::create(&ring.dir, chrono::Utc::now() - origin.elapsed(), member_id)
-        .map_err(|error| StartError::FlightRecorder(ring.dir.clone(), error))?;
-    tracing::info!(dir = %recording.path.display(), "the flight recorder is on");
-    let recorder = FlightRecorder::start(recording, ring.bytes)?;
-    recorder.catch_panics();
-    Ok(Some(recorder))
 }
 
 /// The keys of tokens, and the TLS of clients and of members. A missing password of root is found here too, before any join.

@@ -48,7 +48,6 @@ pub(crate) mod network;
 pub(crate) mod nodes;
 mod operator;
 mod process;
-mod recording;
 pub(crate) mod requests;
 pub(crate) mod storage;
 pub(crate) mod values;

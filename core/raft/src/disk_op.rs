@@ -3,8 +3,6 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use serde::{Deserialize, Serialize};
-
 use metastore_store::mvcc::{self, FileSet};
 use metastore_store::state::checkpoint::Checkpoint;
 use metastore_store::storage::directories::Directories;
@@ -70,7 +68,7 @@ pub struct StagedCheckpoint {
 }
 
 /// The result of a [`DiskOp::Read`] or a [`DiskOp::Stage`].
-#[derive(Serialize, Deserialize)]
+#[derive(Debug)]
 pub enum DiskReply {
     /// The records in the order of the request. Those with damaged values are still evicted.
     Values(Vec<mvcc::Record>),

@@ -259,18 +259,6 @@ impl PeerMessage {
 }
 
 impl PeerMessage {
-    /// An append of these entries, for tests.
-    pub fn with_entries(entries: Vec<super::types::Entry>) -> Self {
-        let append = openraft::raft::AppendEntriesRequest {
-            vote: super::types::Vote::new_committed(1, 2),
-            prev_log_id: None,
-            leader_commit: None,
-            entries,
-        };
-        let body = Body::Request(Request::Append(append));
-        Self { call: 1, body }
-    }
-
     /// The entries of an append. Other messages have none.
     pub fn entries(&self) -> &[super::types::Entry] {
         match &self.body {

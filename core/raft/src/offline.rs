@@ -1,4 +1,4 @@
-//! Raft support for tools that work on data without a running member: restore, check and replay.
+//! Raft support for tools that work on data without a running member: restore and check.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -109,13 +109,5 @@ impl StateMachineData {
         }
         self.last_applied = Some(entry.log_id());
         Ok(())
-    }
-
-    /// A copy that shares the keys.
-    pub fn copy(&self) -> Self {
-        match self.applied() {
-            Some(applied) => Self::at(State::from_view(&self.state.view(), applied), self.meta()),
-            None => Self::new(),
-        }
     }
 }

@@ -55,8 +55,6 @@ pub struct StateMachineData {
     pub logins: Vec<(u64, Login)>,
     /// Whether a snapshot has replaced the state since the member last checked.
     pub replaced_by_snapshot: bool,
-    /// The index of the last snapshot that this process has installed.
-    pub installed: Option<u64>,
     /// Whether the member has finished starting. Until then, apply need not yield to other tasks.
     pub is_started: bool,
     /// Whether an entry is being applied in small steps on a copy of the state. Background compaction must pause
@@ -108,7 +106,6 @@ impl StateMachineData {
             affected_leases: Vec::new(),
             logins: Vec::new(),
             replaced_by_snapshot: false,
-            installed: None,
             is_started: false,
             is_deleting: false,
             members_changed: true,
@@ -177,7 +174,8 @@ impl StateMachineData {
 
     /// A copy of the state for the disk. It takes O(1), because the keys are shared and not copied.
     pub fn checkpoint(&self, plan: Plan) -> Option<Checkpoint> {
-        let (index, (view, description)) = (self.applied()?, self.describe()?);
+        let index = self.applied()?;
+        let (view, description) = describe(&self.meta(), self.state.view());
         Some(Checkpoint {
             index,
             view,
@@ -185,12 +183,6 @@ impl StateMachineData {
             awaited: false,
             plan: plan.into(),
         })
-    }
-
-    /// The keys and the rest of the state. `None` before the first entry.
-    pub fn describe(&self) -> Option<(View, SnapshotMetadata)> {
-        self.last_applied
-            .map(|_| describe(&self.meta(), self.state.view()))
     }
 
     fn record_digest(&mut self, index: u64) {
@@ -260,7 +252,6 @@ impl StateMachineData {
         let released_bytes = old.view.released_bytes + old.peak_bytes();
         *self = Self {
             replaced_by_snapshot: true,
-            installed: Some(index),
             is_started: true,
             memory: self.memory,
             ..Self::at(State::from_view(&data.view, index), meta.clone())

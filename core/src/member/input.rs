@@ -2,8 +2,6 @@
 
 use std::sync::Arc;
 
-use serde::{Deserialize, Serialize};
-
 use crate::api::lock::LockCallEnd;
 use crate::api::request::ClientRequest;
 use crate::api::standing::{Answer, Question};
@@ -16,7 +14,7 @@ use crate::state::disk_quota::DiskRoom;
 use crate::storage::directories::Directories;
 
 /// An event or request for a member. The caller must perform all outputs before it passes the next input.
-#[derive(Serialize, Deserialize)]
+#[derive(Debug)]
 pub enum Input {
     /// Time has passed, and nothing else has happened.
     Tick,

@@ -1,6 +1,6 @@
 //! Access to a member's internals, for the tests and the simulator.
 
-use std::cell::{Ref, RefCell};
+use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -17,19 +17,9 @@ use crate::raft::metrics;
 use crate::raft::network::Reply;
 use crate::raft::outbox::SharedOutbox;
 use crate::raft::state_machine::StateMachineData;
-use crate::raft::types::{Entry, LogId, StoredMembership};
+use crate::raft::types::{LogId, StoredMembership};
 
 impl Member {
-    pub(crate) fn state_machine(&self) -> Ref<'_, StateMachineData> {
-        self.cx.state_machine.borrow()
-    }
-
-    /// The entries in the log that are not applied yet.
-    pub(crate) fn unapplied_entries(&self) -> Vec<Entry> {
-        let next = self.state_machine().applied().map_or(0, |it| it + 1);
-        self.cx.log.entries_from(next)
-    }
-
     /// Whether raft is in the leader state. A member can be the last known leader without being in that state.
     pub fn leads(&self) -> bool {
         metrics::leads(&self.cx.raft)

@@ -3,8 +3,6 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
-
 use crate::api::command::MemberAttributes;
 use crate::api::standing::Yielded;
 use crate::mvcc::{INLINE_BYTES_MAX, Store};
@@ -12,7 +10,7 @@ use crate::storage::checkpoint;
 use crate::storage::plan::Plan;
 
 /// The configuration of a member.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone)]
 pub struct MemberConfig {
     /// The member's id. It is never reused within the cluster.
     pub id: u64,
@@ -73,7 +71,7 @@ pub struct MemberConfig {
 }
 
 /// The parts of a [`MemberConfig`] that follow the memory limit.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct MemoryShares {
     /// See [`MemberAttributes::memory_quota_bytes`].
     pub quota_bytes: u64,
@@ -88,7 +86,7 @@ pub struct MemoryShares {
 }
 
 /// How near a process is to its memory limit, by what it really uses.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum MemoryPressure {
     /// There is room.
     #[default]
@@ -169,7 +167,7 @@ impl MemberConfig {
 }
 
 /// What a member knows about its place in a cluster apart from its log.
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default)]
 pub struct SurveyConfig {
     /// The id of the cluster to which its data directory belongs.
     pub cluster_id: u64,
@@ -185,7 +183,7 @@ pub struct SurveyConfig {
 }
 
 /// Decides which values a member keeps in memory. Members of one cluster may differ in it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ValueConfig {
     /// The total length of the large values that stay in memory after they are written to files.
     pub budget_bytes: u64,
@@ -229,7 +227,7 @@ impl ValueConfig {
 
 /// Limits that are the same in every server. Simulations lower them, because their small clusters would never reach the
 /// defaults.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct MemberLimits {
     /// The maximum number of pending proposals. Further ones are rejected immediately.
     pub proposals_max: usize,
@@ -302,7 +300,7 @@ impl Default for MemberLimits {
 }
 
 /// The policy by which the leader compacts the key history automatically.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum AutoCompaction {
     /// No auto compaction.
     #[default]

@@ -16,7 +16,6 @@ mod list;
 mod migrate;
 mod prune;
 mod quota;
-mod replay;
 mod restore;
 mod save;
 mod status;
@@ -46,7 +45,6 @@ enum Command {
     Snapshot(Snapshot),
     Migrate(migrate::Migrate),
     Check(check::Check),
-    Replay(replay::Replay),
     Status(health::Health),
     Top(top::Top),
     Console(console::Console),
@@ -109,7 +107,6 @@ pub(crate) fn run() -> Result<()> {
             Command::Snapshot(Snapshot::Status(it)) => it.run(),
             Command::Migrate(it) => it.run().await,
             Command::Check(it) => it.run(),
-            Command::Replay(it) => it.run().await,
             Command::Status(it) => it.run().await,
             Command::EnableAuth(it) => it.run().await,
             Command::ChartHook(it) => it.run().await,

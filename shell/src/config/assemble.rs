@@ -71,7 +71,6 @@ pub(super) fn assemble(
             other => other,
         },
         backup: backup::read(settings)?,
-        flight_recorder: flight_recorder(settings),
         access_log: access_log(settings),
         console: console(settings),
         pages: pages(settings),
@@ -110,13 +109,6 @@ fn cluster_state(settings: &FlagValues) -> ClusterState {
         "auto" => ClusterState::Auto,
         _ => ClusterState::New,
     }
-}
-
-fn flight_recorder(settings: &FlagValues) -> Option<super::FlightRecorderConfig> {
-    Some(super::FlightRecorderConfig {
-        dir: settings.path("flight-recorder")?,
-        bytes: settings.unsigned("flight-recorder-bytes"),
-    })
 }
 
 fn access_log(settings: &FlagValues) -> Option<super::AccessLogConfig> {

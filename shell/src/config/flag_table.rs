@@ -298,8 +298,6 @@ pub const SECTIONS: &[(&str, &[Flag])] = &[
         flag("enable-log-rotation", Bool, "false", Supported, "Rotate the log file."),
         flag("log-rotation-config-json", Text, "{\"maxsize\": 100, \"maxage\": 0, \"maxbackups\": 0, \"localtime\": false, \"compress\": false}", Supported, "The size in MiB at which the log file is rotated, and the days and number of old files to keep; 0 keeps all."),
         flag("metrics", Lenient(&["basic", "extensive"]), "basic", Supported, "Level of detail of the metrics: basic, or extensive, which adds a latency histogram for each gRPC method."),
-        flag("flight-recorder", Text, "", Supported, "Record the member's recent inputs in this directory, for `metastore replay`. Recordings contain all keys and values. Not in etcd."),
-        flag("flight-recorder-bytes", Integer(1 << 20, i64::MAX), "536870912", Supported, "Size of the recording in bytes, not counting its checkpoints. A large store needs and uses more. Not in etcd."),
         flag("access-log", Text, "", Supported, "Record who reads and changes each key in this directory, for `metastore who`. Values are not recorded. Not in etcd."),
         flag("access-log-bytes", Integer(1 << 16, i64::MAX), "268435456", Supported, "Total size of the access log in bytes: half for changes and half for other calls, at 256 bytes per record. Not in etcd."),
         flag("console", Choice(&["disabled", "read-only", "read-write"]), "read-only", Supported, "Mode of the web console at /console on the client URLs: disabled, read-only or read-write. Not in etcd."),

@@ -38,7 +38,6 @@ use crate::auth::Tokens;
 use crate::disk::checkpoint_thread::Job;
 use crate::disk::read_threads::ReadThreads;
 use crate::disk::troubles::Troubles;
-use crate::flight_recorder::FlightRecorder;
 use crate::logging::member_names;
 use crate::metrics::{self, MemberMetrics, timeline};
 use crate::sync::Instant;
@@ -80,7 +79,6 @@ pub(crate) struct Driver {
     pub(crate) compacted_views: Option<CompactedViews>,
     /// Receives the first view after each compaction, if changes are backed up.
     pub(crate) compactions: Option<SyncSender<View>>,
-    pub(crate) recorder: Option<FlightRecorder>,
     /// The instant at which the member's clock was zero.
     pub(crate) origin: Instant,
     /// Whether the cluster has this member's attributes, and this member has caught up.
@@ -120,7 +118,7 @@ impl Driver {
     /// `started` is the time that was passed to [`Member::new`].
     pub(crate) async fn run(mut self, started: Duration, mut waiter: impl Waiter) -> DriverExit {
         let mut responses: Vec<_> = self.response_queues.iter().map(|_| Vec::new()).collect();
-        self.collect_outputs(self.origin.elapsed(), &mut responses);
+        self.collect_outputs(&mut responses);
         self.end_step(started, &mut responses);
         // What the replay of the WAL has done was counted by an earlier process.
         self.member.take_activity();
@@ -230,23 +228,17 @@ impl Driver {
     }
 
     fn step(&mut self, now: Duration, input: Input, responses: &mut Responses) {
-        if let Some(recorder) = &mut self.recorder {
-            recorder.input(now, &input);
-        }
         self.member.handle(now, input);
-        self.collect_outputs(now, responses);
+        self.collect_outputs(responses);
     }
 
     /// Performs the member's outputs, but wakes no other thread yet.
-    fn collect_outputs(&mut self, now: Duration, responses: &mut Responses) {
+    fn collect_outputs(&mut self, responses: &mut Responses) {
         let mut respond = |token: u64, response| {
             let token = Token::from_raw(token);
             responses[token.thread()].push((token, response));
         };
         while let Some(output) = self.member.poll_output() {
-            if let Some(recorder) = &mut self.recorder {
-                recorder.output(&output);
-            }
             match output {
                 // What it made of entries of a newer version must reach neither a client nor a checkpoint.
                 _ if matches!(self.exit, Some(DriverExit::TooOld(_))) => {}
@@ -275,9 +267,6 @@ impl Driver {
                     log_report(report);
                 }
             }
-        }
-        if let Some(recorder) = &mut self.recorder {
-            recorder.end_step(now, &self.member);
         }
     }
 

@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use metastore_core::config::MemberConfig;
-use metastore_core::flight_recorder::Base;
 use metastore_core::member::{Input, Member, Recovered, Stop};
 use metastore_core::mvcc::View;
 use metastore_core::state::published::Published;
@@ -28,7 +27,6 @@ use crate::disk::read_threads::ReadThreads;
 use crate::disk::segment_thread::SegmentThread;
 use crate::disk::troubles::Troubles;
 use crate::disk::wal_thread::{WalLimits, WalOp, WalThread};
-use crate::flight_recorder::FlightRecorder;
 use crate::member::compacted_views::CompactedViews;
 use crate::member::compaction_hashes::CompactionHasher;
 use crate::member::conflicts::Conflicts;
@@ -119,7 +117,6 @@ pub(super) struct MemberThread {
     pub(super) compaction_hasher: CompactionHasher,
     pub(super) compacted_views: Option<CompactedViews>,
     pub(super) compactions: Option<SyncSender<View>>,
-    pub(super) recorder: Option<FlightRecorder>,
     pub(super) queues: Vec<ThreadQueues>,
     pub(super) outbound: OutboundQueue,
     pub(super) tokens: Arc<Tokens>,
@@ -158,11 +155,8 @@ impl MemberThread {
         let _ = stopped.send(reason);
     }
 
-    async fn run(mut self, waiter: impl Waiter) -> Option<DriverExit> {
+    async fn run(self, waiter: impl Waiter) -> Option<DriverExit> {
         let now = self.origin.elapsed();
-        if let Some(recorder) = &mut self.recorder {
-            recorder.begin_segment(Base::at_start(&self.settings, &mut self.recovered, now));
-        }
         let member = match Member::new(self.settings, self.recovered, now) {
             Ok(member) => member,
             Err(error) => {
@@ -200,7 +194,6 @@ impl MemberThread {
             compaction_hasher: self.compaction_hasher,
             compacted_views: self.compacted_views,
             compactions: self.compactions,
-            recorder: self.recorder,
             origin: self.origin,
             has_published_attributes: false,
             ready: Some(self.ready),

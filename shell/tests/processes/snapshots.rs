@@ -1,4 +1,4 @@
-//! Saving and restoring snapshots, backups, replays, and migration between clusters.
+//! Saving and restoring snapshots, backups, and migration between clusters.
 
 mod backups;
 mod compressed;
@@ -6,7 +6,6 @@ mod conversion;
 mod etcd_tools;
 mod memory;
 mod migrate;
-mod replay;
 mod restore;
 
 use std::cell::Cell;

@@ -138,21 +138,6 @@ impl Cluster {
         }
     }
 
-    /// Replays the flight recording of a process that is exiting.
-    pub(crate) fn check_recording(&self, process: &Process, member: &Member) {
-        let recording = process.recording.borrow();
-        match recording.check_panic(process.id) {
-            Ok(is_replayed) => self.sometimes.saw_if(is_replayed, Situation::PanicReplayed),
-            Err(failure) => self.fail(failure),
-        }
-        match recording.check(member) {
-            Ok(segments) => self
-                .sometimes
-                .saw_if(segments > 1, Situation::ReplayedFromLaterBase),
-            Err(failure) => self.fail(failure),
-        }
-    }
-
     /// Runs a check of the contract between a process and its member.
     pub(super) fn check_contract(
         &self,

@@ -115,7 +115,7 @@ pub(crate) async fn drive(cluster: Rc<Cluster>, process: Rc<Process>, mut member
             calls.push(process.inbox.recv().await);
         }
         if !process.alive.get() || process.stopping.get() {
-            return cluster.check_recording(&process, &member);
+            return;
         }
         calls.extend(process.inbox.take_all());
         if let Err(mut failure) = wakeups.record(now(), calls.is_empty()) {
@@ -170,13 +170,12 @@ fn step(
         process.applied_membership.set(applied);
         process.vote_candidate.set(asks_for_vote(&input));
         let at = process.clock.at(now());
-        process.recording.borrow_mut().input(at, &input);
         cluster.observe_input(process, &input);
         cluster.check_contract(process, |it| {
             it.input(at, member.published(), &input);
             Ok(())
         });
-        let input = activity.describe(input);
+        activity.describe(&input);
         cluster
             .disk(process.id)
             .borrow()
@@ -210,7 +209,6 @@ fn asks_for_vote(input: &Input) -> Option<u64> {
 fn perform(cluster: &Rc<Cluster>, process: &Rc<Process>, member: &mut Member) -> bool {
     let mut removed = false;
     while let Some(output) = member.poll_output() {
-        process.recording.borrow_mut().output(&output);
         cluster.observe_output(process, &output);
         cluster.check_contract(process, |it| {
             it.output(&process.published.borrow(), &output)
@@ -256,7 +254,6 @@ fn perform(cluster: &Rc<Cluster>, process: &Rc<Process>, member: &mut Member) ->
             Output::Report(report) => note_report(cluster, process, &report),
             Output::Stop(Stop::LoadsSnapshot) => {
                 cluster.sometimes.saw(Situation::RestartedForSnapshot);
-                process.recording.take();
                 cluster.crash(
                     process.id,
                     "to load a snapshot",
@@ -270,10 +267,6 @@ fn perform(cluster: &Rc<Cluster>, process: &Rc<Process>, member: &mut Member) ->
             }
         }
     }
-    process
-        .recording
-        .borrow_mut()
-        .end_step(process.clock.at(now()), member);
     removed
 }
 

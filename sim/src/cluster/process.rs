@@ -14,7 +14,6 @@ use metastore_core::api::standing::Question;
 use metastore_core::config::AutoCompaction;
 use metastore_core::config::MemberConfig;
 use metastore_core::config::ValueConfig;
-use metastore_core::flight_recorder::Base;
 use metastore_core::member::{Kept, Member, Recovered};
 use metastore_core::state::cluster::VERSION;
 
@@ -22,7 +21,6 @@ use super::channel::Channel;
 use super::clock::Clock;
 use super::connections::Connections;
 use super::driver::{self, Call};
-use super::recording::Recording;
 use super::values;
 use super::watch_streams::{self, PublishedViews, WatchStreams};
 use super::{Cluster, machine, storage};
@@ -100,7 +98,6 @@ pub(crate) struct Process {
     /// The compact revision of the checkpoint that it started from, and the last entry that it replayed.
     pub(crate) replay_end: Cell<(i64, u64)>,
     pub(crate) watch_streams: WatchStreams,
-    pub(crate) recording: RefCell<Recording>,
     /// The newest round of its survey, until its machine makes the calls.
     pub(crate) survey_round: RefCell<Option<SurveyRound>>,
 }
@@ -174,7 +171,7 @@ impl Cluster {
         }
     }
 
-    pub(super) fn run(self: &Rc<Self>, id: u64, incarnation: u32, mut recovered: Recovered) {
+    pub(super) fn run(self: &Rc<Self>, id: u64, incarnation: u32, recovered: Recovered) {
         let mut rng = Rng::new(self.world.seed, &format!("member {id} {incarnation}"));
         let seed = rng.next_u64();
         let clock = Clock::draw(&mut rng, self.world.clock_rate_ppm_max);
@@ -190,7 +187,6 @@ impl Cluster {
         let replays = (compacted, last.map_or(0, |entry| entry.log_id.index()));
         let observed = Observed::new(&recovered.log.entries);
         let started = clock.at(now());
-        let recording = self.recording(&settings, &mut recovered, started);
         let contract = RefCell::new(Contract::new(&settings, &recovered, started));
         let member = match Member::new(settings, recovered, started) {
             Ok(member) => member,
@@ -233,7 +229,6 @@ impl Cluster {
             stopping: Cell::default(),
             last_log_index: Cell::default(),
             replay_end: Cell::new(replays),
-            recording: RefCell::new(recording),
             survey_round: RefCell::default(),
         });
         self.processes.borrow_mut().insert(id, Rc::clone(&process));
@@ -288,19 +283,6 @@ impl Cluster {
         {
             spawn_local(watch_streams::run(Rc::clone(self), process, rng));
         }
-    }
-
-    fn recording(
-        &self,
-        settings: &MemberConfig,
-        recovered: &mut Recovered,
-        now: Duration,
-    ) -> Recording {
-        let mut recording = Recording::default();
-        if self.world.flight_recorder > 0 {
-            recording.begin_segment(Base::at_start(settings, recovered, now));
-        }
-        recording
     }
 
     pub(crate) fn settings(

@@ -181,7 +181,6 @@ pub(super) fn lost(cluster: &Rc<Cluster>, process: &Process) {
         ));
     }
     cluster.disk(process.id).borrow().undo_rot();
-    process.recording.take();
     cluster.crash(process.id, "because it lacks a value", cluster.down_time());
 }
 

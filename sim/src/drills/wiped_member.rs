@@ -115,7 +115,6 @@ async fn in_new_cluster(
         members: 3,
         schedule: Vec::new(),
         quota_bytes: None,
-        flight_recorder: 0,
         // A member that returns often needs a snapshot, whose history no compaction has hidden.
         snapshot_entries: 20,
         catch_up_entries: 5,

@@ -4,11 +4,11 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use metastore_checkers::Failure;
-use metastore_core::flight_recorder::Event;
 use metastore_core::member::Input;
 
 use crate::cluster::Cluster;
-use crate::reference::difference::in_assertion;
+use crate::reference::describe_request;
+use crate::reference::difference::{brief, in_assertion};
 use crate::runner::trace::now;
 
 /// The time and the message of the first panic.
@@ -40,21 +40,19 @@ pub(crate) fn enter<'a>(
 }
 
 impl ActivityGuard<'_> {
-    /// Adds an input to the activity, and gives it back.
-    pub(crate) fn describe(&self, input: Input) -> Input {
-        if !self.0.trace.has_story() {
-            return input;
+    /// Adds an input to the activity, if a story is being collected.
+    pub(crate) fn describe(&self, input: &Input) {
+        if self.0.trace.has_story()
+            && let Some(activity) = self.0.activity.borrow_mut().as_mut()
+        {
+            activity.input = Some(match input {
+                Input::Requests(requests) => {
+                    let requests = requests.iter().map(|(_, it)| describe_request(it));
+                    requests.collect::<Vec<_>>().join(", ")
+                }
+                other => brief(other),
+            });
         }
-        let event = Event::Input(Duration::ZERO, input);
-        self.0
-            .activity
-            .borrow_mut()
-            .iter_mut()
-            .for_each(|it| it.input = Some(event.to_string()));
-        let Event::Input(_, input) = event else {
-            unreachable!("it was just made")
-        };
-        input
     }
 }
 

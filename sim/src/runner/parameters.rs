@@ -71,7 +71,6 @@ pub(crate) const ALL: [Parameter; 61] = [
     number!(hung_disk_ms, Some(0)),
     number!(coincidence_permille, Some(0)),
     number!(backup_clients, Some(0)),
-    number!(flight_recorder, Some(0)),
     number!(other_quota_permille, Some(0)),
     number!(older_release_permille, Some(0)),
     number!(measures_costs, Some(0)),

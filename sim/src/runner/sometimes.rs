@@ -134,8 +134,6 @@ situations! {
     SeriesPruned = "the backups of a former member were pruned",
     ForkedSeriesKept = "pruning kept backups that no current member continues",
     RestoredMixedKeys = "backups with old and new keys were restored together",
-    ReplayedFromLaterBase = "a recording was replayed from its start and from a later base",
-    PanicReplayed = "a replay applied the entries of a step that had panicked",
     RefusedAtApply = "an admitted write found no space when it was applied",
     RolledBack = "an upgraded member was started with the previous release again",
     UpgradedUnderFaults = "the cluster version rose in the fault phase",

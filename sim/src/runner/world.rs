@@ -135,8 +135,6 @@ pub(crate) struct World {
     pub(crate) coincidence_permille: u64,
     /// Clients that take backups and restore them.
     pub(crate) backup_clients: u64,
-    /// If not 0, each process is recorded, and replayed when it ends.
-    pub(crate) flight_recorder: u64,
     /// If not 0, the final phase checks the cluster's costs. This applies only to worlds with fast links.
     pub(crate) measures_costs: u64,
     /// If not 0, the final phase performs routine tasks that must succeed. This applies only to worlds with fast links.
@@ -306,9 +304,9 @@ impl World {
         self.watch_resume_clients += u64::from(streams.permille(250));
         self.fragment_bytes = [64, 300, 4096][streams.index(3)];
         self.slow_permille = [200, 600][streams.index(2)];
-        let mut operators = Rng::new(self.seed, "alarms and backups");
-        self.backup_clients = operators.permille(300).into();
-        self.flight_recorder = operators.permille(100).into();
+        self.backup_clients = Rng::new(self.seed, "alarms and backups")
+            .permille(300)
+            .into();
         self.auto_promote_learners = Rng::new(self.seed, "promotions").permille(250).into();
         self.avoider_permille = [0, 0, 0, 400][Rng::new(self.seed, "avoiders").index(4)];
         let mut starts = Rng::new(self.seed, "flags and releases");
@@ -514,7 +512,7 @@ mod tests {
             values_seed network_seed
             stall_permille sync_ms_max crash_permille start_crash_permille down_ms_max message_ms_max
             loss_permille duplicate_permille silent_loss connections disk_restarts segment_bytes checkpoint_wal_bytes snapshot_entries
-            catch_up_entries clock_rate_ppm_max targeted_fault_permille fragment_bytes size_seed constants_seed election_ms hung_disk_ms coincidence_permille backup_clients flight_recorder
+            catch_up_entries clock_rate_ppm_max targeted_fault_permille fragment_bytes size_seed constants_seed election_ms hung_disk_ms coincidence_permille backup_clients
             other_quota_permille older_release_permille measures_costs drills corrupt_members wiped_members machine_faults managed_changes careless_mistakes auto_promote_learners
             crash_hint_permille false_hint_ms avoider_permille;
             beside seed coverage schedule omitted duration without fixed counts latency_max handovers_max

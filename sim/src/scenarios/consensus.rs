@@ -273,7 +273,6 @@ pub(super) const SCENARIOS: &[Scenario] = &[
             world.hung_disk_ms = 0;
             world.coincidence_permille = 0;
             world.backup_clients = 0;
-            world.flight_recorder = 0;
             world.other_quota_permille = 0;
             world.older_release_permille = 0;
             world.measures_costs = 0;

@@ -47,7 +47,6 @@ const PROMISES: &[(&str, &str)] = &[
     ("reference", "Every request is admitted, applied and answered as the model of the store says."),
     ("releases", "Members of two releases work together: nothing new is used until all are upgraded."),
     ("space", "No write takes the store or a prefix beyond its quota, and a full store can always be emptied."),
-    ("recording", "The flight recorder replays what a member did."),
     ("records", "Each version of a key follows from the one before."),
     ("connections", "Messages to a member arrive in order and without gaps, or are returned to their sender."),
     ("disaster-recovery", "A member that is forced or restored to be a cluster of its own has all its data, and serves."),

@@ -1,7 +1,5 @@
 //! What a member is told about Lock and Campaign calls, and what it answers.
 
-use serde::{Deserialize, Serialize};
-
 use crate::api::command::Command;
 use crate::api::response::CommandResponse;
 
@@ -10,7 +8,7 @@ use crate::api::response::CommandResponse;
 /// The response may come after the request timeout, because the member waits until it knows whether the key was written.
 /// An error ends the call. In every other case the caller must end it with
 /// `Input::LockCallEnded`, which it may do before the response.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone)]
 pub struct LockRequest {
     /// The id of the call. The caller chooses it, and does not use it again while this process runs.
     pub call: u64,
@@ -34,7 +32,7 @@ pub struct LockResponse {
 }
 
 /// How a Lock or Campaign call ended.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LockCallEnd {
     /// The client is told that it owns the lock or leads the election.
     Acquired,

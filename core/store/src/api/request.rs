@@ -1,14 +1,12 @@
 //! What a client can ask of a member. Each request has exactly one response.
 
-use serde::{Deserialize, Serialize};
-
 use crate::api::command::Command;
 use crate::api::lease::LeaseRequestKind;
 use crate::api::lock::LockRequest;
 use crate::api::membership::MembershipChange;
 
 /// A request that the published view alone cannot answer.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone)]
 pub enum ClientRequest {
     /// Proposes a command.
     Propose(Command),

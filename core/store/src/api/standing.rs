@@ -8,7 +8,7 @@ use super::history::{Address, Fork, History, Position};
 use super::join::{JoinRequest, JoinResponse, MemberList};
 
 /// A request to the process at a peer URL.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Question {
     /// The part that all releases understand.
     pub request: JoinRequest,
@@ -17,7 +17,7 @@ pub struct Question {
 }
 
 /// The response to a [`Question`].
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Answer {
     /// The part that all releases understand.
     pub response: JoinResponse,
@@ -26,7 +26,7 @@ pub struct Answer {
 }
 
 /// The additions to a request or a response since release 0.2.0.
-#[derive(Clone, PartialEq, Eq, prost::Message, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct Details {
     /// The sender's standing, if it has usable data.
     #[prost(message, optional, tag = "1")]
@@ -49,7 +49,7 @@ pub struct Details {
 }
 
 /// A member and its cluster, as that member knows them.
-#[derive(Clone, PartialEq, Eq, prost::Message, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct Standing {
     /// The member, with the URLs that it advertises.
     #[prost(message, required, tag = "1")]

@@ -1,9 +1,7 @@
 //! What can be wrong with the machine of one member.
 
-use serde::{Deserialize, Serialize};
-
 /// One of a member's disks. Without `--wal-dir`, only missing files are reported for the WAL.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Disk {
     /// The disk of the checkpoints and of the member's identity.
     Data,
@@ -12,7 +10,7 @@ pub enum Disk {
 }
 
 /// Why a member cannot keep up with its cluster for long.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Trouble {
     /// Files that a start needs were deleted, moved or emptied.
     Missing(Disk),

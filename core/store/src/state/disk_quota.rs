@@ -3,8 +3,6 @@
 //! A failed write of the WAL stops a member. So it must drop out, or the cluster must refuse puts, while there is still room for the deletes, the
 //! compaction and the garbage collection that free the disk.
 
-use serde::{Deserialize, Serialize};
-
 /// The disk quota of a member that cannot write checkpoints. If a quorum needs that member, this stops the puts.
 pub const NO_PUTS_QUOTA_BYTES: u64 = 1;
 
@@ -18,7 +16,7 @@ pub struct DiskSpace {
 }
 
 /// The room that a disk has for the store.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DiskRoom {
     /// The size of the store and the free space together, in bytes.
     pub capacity_bytes: u64,

@@ -144,7 +144,7 @@ fn check_values(view: &View) -> Result<()> {
 }
 
 /// Prints a summary of the keys, leases, users and alarms.
-pub(super) fn describe(state: &StateView) -> Result<()> {
+fn describe(state: &StateView) -> Result<()> {
     let StateView { kv, auth, .. } = state;
     let (first, hash) = (kv.compact_revision().max(1), kv.hash_kv(0)?.hash);
     say!("history     from revision {first}, HashKV {hash}");

@@ -83,7 +83,7 @@ pub(super) struct Restore {
     _ignored: Option<String>,
 }
 
-pub(super) fn parse_time(text: &str) -> Result<DateTime<Utc>, &'static str> {
+fn parse_time(text: &str) -> Result<DateTime<Utc>, &'static str> {
     text.parse()
         .map_err(|_| "expected a time with its zone, such as 2026-12-25T08:00:00Z")
 }

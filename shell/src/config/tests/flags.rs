@@ -13,7 +13,7 @@ fn every_flag_that_users_know_is_in_the_table() {
         grpc-keepalive-timeout socket-reuse-port socket-reuse-address raft-read-timeout raft-write-timeout
         memory-mlock max-learners auto-promote-learners avoid-leadership initial-cluster-file bootstrap-despite-backups
         backup-compression backup-recipients-file backup-hmac-key-file
-        backup-url backup-interval backup-retention backup-changes-interval flight-recorder flight-recorder-bytes
+        backup-url backup-interval backup-retention backup-changes-interval
         access-log access-log-bytes console max-page-bytes page-retention
         max-inflight-calls max-open-streams max-inflight-request-bytes max-inflight-response-bytes
         initial-advertise-peer-urls initial-cluster initial-cluster-state initial-cluster-token advertise-client-urls

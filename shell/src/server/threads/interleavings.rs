@@ -121,7 +121,6 @@ impl Threads {
             compaction_hasher: CompactionHashes::default().spawn()?,
             compacted_views: None,
             compactions: None,
-            recorder: None,
             queues: queues.clone(),
             outbound: OutboundQueue::default(),
             tokens: Arc::new(Tokens::new(LONG)),

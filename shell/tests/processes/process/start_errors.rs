@@ -178,8 +178,6 @@ fn every_flag_of_etcd_is_accepted_and_no_other() {
             "check-config",
             "client-cert-allowed-cn",
             "console",
-            "flight-recorder",
-            "flight-recorder-bytes",
             "generate",
             "hints",
             "initial-cluster-file",

@@ -8,7 +8,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::{fmt, io};
 
-use serde::{Deserialize, Serialize};
 use slab::Slab;
 
 use super::value_table::{Location, ValueTable};
@@ -111,8 +110,8 @@ pub struct ValueFile {
     pub unreadable_bytes: u64,
 }
 
-/// The files of a checkpoint. A member decides only by the serialized fields, so a flight recording needs no others.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+/// The files of a checkpoint.
+#[derive(Clone, Debug, Default)]
 pub struct FileSet {
     /// The files have the values of all retained records up to this revision, except those that stay inline.
     pub revision: i64,
@@ -121,13 +120,10 @@ pub struct FileSet {
     /// Whether the next checkpoint has work to do even if the state does not change.
     pub is_unfinished: bool,
     /// A file with all records of an earlier state, followed by files with the revisions since.
-    #[serde(skip)]
     pub index_files: Vec<IndexFile>,
     /// The files that the table refers to.
-    #[serde(skip)]
     pub value_files: Slab<ValueFile>,
     /// Where each value is.
-    #[serde(skip)]
     pub table: ValueTable,
 }
 
