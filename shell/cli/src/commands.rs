@@ -9,7 +9,6 @@ mod check;
 mod connection;
 mod console;
 mod drain;
-mod enable_auth;
 mod export;
 mod health;
 mod list;
@@ -51,7 +50,6 @@ enum Command {
     Who(who::Who),
     Quota(quota::Quota),
     Drain(drain::Drain),
-    EnableAuth(enable_auth::EnableAuth),
     ChartHook(chart_hook::ChartHook),
     /// Print the version of MetaStore, and that of the etcd API it serves
     Version,
@@ -108,7 +106,6 @@ pub(crate) fn run() -> Result<()> {
             Command::Migrate(it) => it.run().await,
             Command::Check(it) => it.run(),
             Command::Status(it) => it.run().await,
-            Command::EnableAuth(it) => it.run().await,
             Command::ChartHook(it) => it.run().await,
             Command::Top(it) => it.run().await,
             Command::Console(it) => it.run().await,

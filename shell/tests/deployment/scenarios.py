@@ -87,7 +87,7 @@ def run_chart():
     release.wait_for_members(3)
     first, stop = release.pods[0], threading.Event()
     assert "Authentication Status: true" in first.exec("etcdctl", "auth", "status")
-    assert "authentication failed" in error_of(lambda: first.exec("metastore", "enable-auth", ETCDCTL_PASSWORD="other"))
+    assert "authentication failed" in error_of(lambda: first.exec("etcdctl", "auth", "status", ETCDCTL_PASSWORD="other"))
     passed("three members run with TLS and authentication")
     with ThreadPoolExecutor() as threads:
         puts = threads.submit(write, first, stop)

@@ -85,7 +85,7 @@ impl Credentials {
         Ok(Rc::new(Client::new(urls, options)))
     }
 
-    pub(super) fn login(&self) -> Result<Option<AuthenticateRequest>> {
+    fn login(&self) -> Result<Option<AuthenticateRequest>> {
         let Some(user) = self.user.as_deref() else {
             return Ok(None);
         };
