@@ -14,7 +14,6 @@ use crate::workloads::driver::Plan;
 use crate::workloads::kv::{KeySpace, RequestKind, Workload};
 use crate::workloads::schedule::Until;
 
-pub(crate) mod kubernetes;
 pub(crate) mod streams;
 
 /// A load generator for servers that implement the etcd v3 API.
@@ -55,14 +54,6 @@ pub(crate) enum Command {
     LeaseExpiry(streams::LeaseExpiry),
     /// Run optimistic transactions that contend for a few keys
     Stm(streams::Stm),
-    /// Find the largest Kubernetes cluster that the server can sustain. WARNING: compacts the WHOLE store
-    ///
-    /// Do not run this against a production store. It writes and deletes keys only under /metastore-bench/kubernetes/,
-    /// but its compactions discard the history of all keys. A large cluster can also exceed the quota, which blocks
-    /// the writes of all clients.
-    ///
-    /// benches/RESULTS.md describes the model.
-    Kubernetes(kubernetes::Kubernetes),
     /// Start etcd and MetaStore and measure them side by side
     Compare(Compare),
 }
@@ -251,8 +242,6 @@ pub(crate) struct Compare {
     /// Where to create the data directories. The disk that holds them is measured too
     #[arg(long)]
     pub(crate) dir: Option<PathBuf>,
-    #[command(flatten)]
-    pub(crate) kubernetes: kubernetes::ClusterArgs,
 }
 
 /// The two servers.
@@ -276,8 +265,6 @@ pub(crate) enum SuiteName {
     Streams,
     /// Clusters of three members: puts, reads, failover, transfer, catch-up, memory
     Cluster,
-    /// The largest Kubernetes cluster: one search per server; ignores --rounds, --quick and --row
-    Kubernetes,
     /// A store of 8 kB values under --memory-limit: memory, disk, restart, cold reads; needs the right to create cgroups
     Storage,
     /// Three members under --memory-limit, filled with small keys, then listed, restarted and rewritten; needs cgroups too

@@ -21,7 +21,6 @@ use stream_suite::Scenario;
 mod cgroup;
 pub(crate) mod cluster;
 mod cluster_suite;
-mod kubernetes_suite;
 pub(crate) mod kv_suite;
 mod light_suite;
 mod memory_suite;
@@ -55,9 +54,6 @@ pub(crate) fn compare(options: &Compare) -> io::Result<bool> {
     comparison.scenarios(&streams)?;
     if options.suite == SuiteName::Cluster {
         comparison.cluster_suite(options, directory.path(), selected)?;
-    }
-    if options.suite == SuiteName::Kubernetes {
-        comparison.kubernetes_suite(&options.kubernetes)?;
     }
     if options.suite == SuiteName::Network {
         comparison.network_suite(options, directory.path(), selected)?;

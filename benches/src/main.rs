@@ -51,7 +51,6 @@ fn perform(command: Command) -> io::Result<bool> {
         Command::LeaseKeepalive(it) => Ok(show("lease-keepalive", &it.measure()?, it.run.json)),
         Command::LeaseExpiry(it) => Ok(show("lease-expiry", &it.measure()?, it.run.json)),
         Command::Stm(it) => Ok(show("stm", &it.measure()?, it.run.json)),
-        Command::Kubernetes(it) => it.perform(),
         Command::Compare(options) => compare::compare(&options),
     }
 }

@@ -1,7 +1,6 @@
 //! The workloads, which define the requests to send and when to send them.
 
 pub(crate) mod driver;
-pub(crate) mod kubernetes;
 pub(crate) mod kv;
 pub(crate) mod lease;
 pub(crate) mod schedule;

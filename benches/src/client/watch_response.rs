@@ -21,8 +21,6 @@ pub(crate) struct Event<'a> {
     pub(crate) mod_revision: u64,
     pub(crate) version: u64,
     pub(crate) value: &'a [u8],
-    /// Still encoded; empty if there is none.
-    pub(crate) prev_kv: &'a [u8],
 }
 
 /// The message is not valid protobuf.
@@ -59,20 +57,12 @@ impl<'a> WatchResponse<'a> {
 }
 
 impl<'a> Event<'a> {
-    /// Decodes `prev_kv`. All fields are zero or empty if there is none.
-    pub(crate) fn previous(&self) -> Result<Self, DecodeError> {
-        let mut previous = Self::default();
-        previous.decode_record(self.prev_kv)?;
-        Ok(previous)
-    }
-
     fn decode(message: &'a [u8]) -> Result<Self, DecodeError> {
         let mut event = Self::default();
         for field in fields(message) {
             match field? {
                 (1, Value::Number(kind)) => event.deleted = kind != 0,
                 (2, Value::Bytes(record)) => event.decode_record(record)?,
-                (3, Value::Bytes(record)) => event.prev_kv = record,
                 _ => {}
             }
         }
@@ -219,7 +209,6 @@ mod tests {
         let decoded = WatchResponse::decode(&bytes).expect("it is a watch response");
         assert_eq!(decoded.watch_id, 1000);
         assert!(!decoded.created && !decoded.canceled && decoded.cancel_reason.is_empty());
-        let prev_kv = key_value(100).encode_to_vec();
         let value = [9; 300];
         let event = |number| Event {
             deleted: number == 2,
@@ -227,7 +216,6 @@ mod tests {
             mod_revision: 500 + number,
             version: number,
             value: &value,
-            prev_kv: &prev_kv,
         };
         let events: Vec<_> = decoded.events().collect();
         assert_eq!(events, [0, 1, 2].map(|number| Ok(event(number))));

@@ -31,7 +31,6 @@ pub(crate) fn rows(name: SuiteName) -> &'static [Row] {
         | SuiteName::Stm
         | SuiteName::Streams
         | SuiteName::Cluster
-        | SuiteName::Kubernetes
         | SuiteName::Light
         | SuiteName::WatchCache
         | SuiteName::Storage

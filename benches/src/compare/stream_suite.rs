@@ -58,7 +58,6 @@ pub(super) fn of(name: SuiteName) -> Vec<Scenario> {
     match name {
         SuiteName::Kv
         | SuiteName::Cluster
-        | SuiteName::Kubernetes
         | SuiteName::Light
         | SuiteName::WatchCache
         | SuiteName::Storage

@@ -71,11 +71,6 @@ impl Measurement {
 impl Report<'_> {
     /// The report as one line of JSON.
     pub(crate) fn json(&self) -> String {
-        self.json_value().to_string()
-    }
-
-    /// The report as a JSON object.
-    pub(crate) fn json_value(&self) -> serde_json::Value {
         let run = self.measurement;
         let failures: Vec<_> = run
             .failures
@@ -113,6 +108,7 @@ impl Report<'_> {
             })),
             "figures": metrics,
         })
+        .to_string()
     }
 }
 

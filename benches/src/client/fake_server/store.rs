@@ -6,11 +6,10 @@ use metastore_proto::etcdserverpb::compare::TargetUnion;
 use metastore_proto::etcdserverpb::request_op::Request;
 use metastore_proto::etcdserverpb::watch_request::RequestUnion;
 use metastore_proto::etcdserverpb::{
-    DeleteRangeRequest, DeleteRangeResponse, LeaseGrantResponse, LeaseKeepAliveRequest,
-    LeaseKeepAliveResponse, PutRequest, PutResponse, RangeRequest, RangeResponse, ResponseHeader,
-    TxnRequest, TxnResponse, WatchCreateRequest, WatchRequest, WatchResponse,
+    LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse, PutRequest, PutResponse,
+    RangeRequest, RangeResponse, TxnRequest, TxnResponse, WatchCreateRequest, WatchRequest,
+    WatchResponse,
 };
-use metastore_proto::mvccpb::event::EventType;
 use metastore_proto::mvccpb::{Event, KeyValue};
 use prost::Message;
 
@@ -23,8 +22,6 @@ pub(crate) struct Store {
     records: BTreeMap<Vec<u8>, KeyValue>,
     /// Stream, watch id and request of each watcher.
     watchers: Vec<(StreamId, i64, WatchCreateRequest)>,
-    /// Every event so far.
-    history: Vec<Event>,
     leases: i64,
     /// Executes transactions even if their compares fail, which is wrong.
     pub(crate) ignores_compares: bool,
@@ -35,34 +32,22 @@ impl Store {
     pub(crate) fn respond(&mut self, call: &Call<'_>) -> Vec<Response> {
         match call.path {
             "/etcdserverpb.KV/Put" => {
-                self.revision += 1;
                 let mut responses = self.put(decoded::<PutRequest>(call));
                 responses.push(last(call, &PutResponse::default()));
                 responses
             }
             "/etcdserverpb.KV/Range" => {
                 let range = decoded::<RangeRequest>(call);
-                let kvs = self.range(&range.key, &range.range_end);
-                let count = i64::try_from(kvs.len()).expect("a test has few keys");
+                let kvs: Vec<KeyValue> =
+                    self.records.get(&range.key).cloned().into_iter().collect();
+                let count = i64::from(!kvs.is_empty());
                 let response = RangeResponse {
-                    header: self.header(),
                     kvs,
                     count,
                     ..RangeResponse::default()
                 };
                 vec![last(call, &response)]
             }
-            "/etcdserverpb.KV/DeleteRange" => {
-                self.revision += 1;
-                let mut responses = self.delete(&decoded(call));
-                let response = DeleteRangeResponse {
-                    header: self.header(),
-                    ..DeleteRangeResponse::default()
-                };
-                responses.push(last(call, &response));
-                responses
-            }
-            "/etcdserverpb.KV/Compact" | "/etcdserverpb.Lease/LeaseRevoke" => vec![last(call, &())],
             "/etcdserverpb.KV/Txn" => self.txn(call),
             "/etcdserverpb.Watch/Watch" => self.watch(call),
             "/etcdserverpb.Lease/LeaseGrant" => {
@@ -89,6 +74,7 @@ impl Store {
 
     /// Writes a key. Returns the events for its watchers.
     fn put(&mut self, put: PutRequest) -> Vec<Response> {
+        self.revision += 1;
         let before = self.records.get(&put.key);
         let record = KeyValue {
             mod_revision: self.revision,
@@ -97,81 +83,44 @@ impl Store {
             value: put.value,
             ..KeyValue::default()
         };
-        let prev_kv = self.records.insert(put.key, record.clone());
-        self.publish(EventType::Put, record, prev_kv)
-    }
-
-    /// Deletes keys. Returns the events for their watchers.
-    fn delete(&mut self, delete: &DeleteRangeRequest) -> Vec<Response> {
-        let mut responses = Vec::new();
-        for KeyValue { key, .. } in self.range(&delete.key, &delete.range_end) {
-            let prev_kv = self.records.remove(&key);
-            let tombstone = KeyValue {
-                key,
-                mod_revision: self.revision,
-                ..KeyValue::default()
-            };
-            responses.extend(self.publish(EventType::Delete, tombstone, prev_kv));
-        }
-        responses
-    }
-
-    fn publish(
-        &mut self,
-        kind: EventType,
-        kv: KeyValue,
-        prev_kv: Option<KeyValue>,
-    ) -> Vec<Response> {
-        let event = Event {
-            r#type: kind.into(),
-            kv: Some(kv),
-            prev_kv,
-        };
-        let responses = self
+        let events = self
             .watchers
             .iter()
-            .filter_map(|watcher| notify(watcher, &event))
-            .collect();
-        self.history.push(event);
+            .filter(|(_, _, create)| watches(create, &put.key));
+        let responses = events.map(|(stream, watch_id, _)| {
+            let event = Event {
+                kv: Some(record.clone()),
+                ..Event::default()
+            };
+            let response = WatchResponse {
+                watch_id: *watch_id,
+                events: vec![event],
+                ..WatchResponse::default()
+            };
+            more(*stream, &response)
+        });
+        let responses = responses.collect();
+        self.records.insert(put.key, record);
         responses
-    }
-
-    fn range(&self, key: &[u8], end: &[u8]) -> Vec<KeyValue> {
-        self.records
-            .values()
-            .filter(|record| covers(key, end, &record.key))
-            .cloned()
-            .collect()
-    }
-
-    fn header(&self) -> Option<ResponseHeader> {
-        Some(ResponseHeader {
-            revision: self.revision,
-            ..ResponseHeader::default()
-        })
     }
 
     fn txn(&mut self, call: &Call<'_>) -> Vec<Response> {
         let txn = decoded::<TxnRequest>(call);
         let held = txn.compare.iter().all(|compare| {
-            let record = self.records.get(&compare.key);
-            let (revision, version) =
-                record.map_or((0, 0), |record| (record.mod_revision, record.version));
+            let revision = self
+                .records
+                .get(&compare.key)
+                .map_or(0, |record| record.mod_revision);
             compare.target_union == Some(TargetUnion::ModRevision(revision))
-                || compare.target_union == Some(TargetUnion::Version(version))
         });
         let succeeded = held || self.ignores_compares;
-        self.revision += i64::from(succeeded);
         let mut responses = Vec::new();
         for operation in txn.success.into_iter().filter(|_| succeeded) {
-            match operation.request {
-                Some(Request::RequestPut(put)) => responses.extend(self.put(put)),
-                Some(Request::RequestDeleteRange(delete)) => responses.extend(self.delete(&delete)),
-                _ => {}
+            if let Some(Request::RequestPut(put)) = operation.request {
+                responses.extend(self.put(put));
             }
         }
         let response = TxnResponse {
-            header: self.header(),
             succeeded,
             ..TxnResponse::default()
         };
@@ -189,47 +138,18 @@ impl Store {
             .iter()
             .filter(|(stream, ..)| *stream == call.stream);
         let watch_id = i64::try_from(on_stream.count()).expect("a test has few watchers");
-        let replays = create.start_revision > 0;
-        let watcher = (call.stream, watch_id, create);
+        self.watchers.push((call.stream, watch_id, create));
         let response = WatchResponse {
             watch_id,
             created: true,
             ..WatchResponse::default()
         };
-        let mut responses = vec![more(call.stream, &response)];
-        if replays {
-            responses.extend(
-                self.history
-                    .iter()
-                    .filter_map(|event| notify(&watcher, event)),
-            );
-        }
-        self.watchers.push(watcher);
-        responses
+        vec![more(call.stream, &response)]
     }
 }
 
-/// The response that tells a watcher of `event`, if it watches that.
-fn notify(
-    (stream, watch_id, create): &(StreamId, i64, WatchCreateRequest),
-    event: &Event,
-) -> Option<Response> {
-    let kv = event.kv.as_ref()?;
-    if kv.mod_revision < create.start_revision || !covers(&create.key, &create.range_end, &kv.key) {
-        return None;
-    }
-    let mut event = event.clone();
-    event.prev_kv.take_if(|_| !create.prev_kv);
-    let response = WatchResponse {
-        watch_id: *watch_id,
-        events: vec![event],
-        ..WatchResponse::default()
-    };
-    Some(more(*stream, &response))
-}
-
-fn covers(start: &[u8], end: &[u8], key: &[u8]) -> bool {
-    key == start || (start..end).contains(&key)
+fn watches(create: &WatchCreateRequest, key: &Vec<u8>) -> bool {
+    key == &create.key || (&create.key..&create.range_end).contains(&key)
 }
 
 fn decoded<M: Message + Default>(call: &Call<'_>) -> M {

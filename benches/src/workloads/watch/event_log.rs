@@ -272,7 +272,6 @@ mod tests {
     ) -> Option<&'static str> {
         let value = [&number.to_le_bytes()[..], b"more"].concat();
         let event = Event {
-            prev_kv: &[],
             deleted: false,
             key: key.as_bytes(),
             mod_revision,
