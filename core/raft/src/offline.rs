@@ -98,7 +98,7 @@ impl RecoveredLog {
 
 impl StateMachineData {
     /// Applies the next entry synchronously, without building a response.
-    pub fn apply_offline(&mut self, entry: &Entry) -> Result<(), ValueError> {
+    pub(crate) fn apply_offline(&mut self, entry: &Entry) -> Result<(), ValueError> {
         match &entry.payload {
             EntryPayload::Normal(command) => {
                 self.state.load_values(command, false)?;

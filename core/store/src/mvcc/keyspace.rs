@@ -330,7 +330,7 @@ impl Default for Keyspace {
 
 /// Builds a keyspace from histories in strictly ascending key order.
 #[derive(Debug)]
-pub struct KeyspaceBuilder {
+pub(crate) struct KeyspaceBuilder {
     keyspace: Keyspace,
     /// The last leaf, which is not in the keyspace yet.
     leaf: Leaf,
@@ -339,7 +339,7 @@ pub struct KeyspaceBuilder {
 
 impl KeyspaceBuilder {
     /// Adds the history of the next key. Keys must come in ascending order.
-    pub fn push(&mut self, history: History) {
+    pub(crate) fn push(&mut self, history: History) {
         if self.leaf.histories.len() == leaf_keys() {
             let next = self.leaf.bound_before(history.key());
             let bound = std::mem::replace(&mut self.bound, next);
@@ -351,7 +351,7 @@ impl KeyspaceBuilder {
     }
 
     /// The keyspace of all histories that were pushed.
-    pub fn finish(mut self) -> Keyspace {
+    pub(crate) fn finish(mut self) -> Keyspace {
         self.keyspace.leaves.insert(self.bound, Arc::new(self.leaf));
         self.keyspace
     }

@@ -30,7 +30,7 @@ pub fn places(batch: &mut [Record]) -> impl Iterator<Item = &mut Record> {
 
 impl View {
     /// Loads about `bytes` of the evicted records that follow `last`, and waits for the disk. Damaged ones stay evicted.
-    pub fn load_after(&self, last: Option<&Record>, bytes: usize) -> Vec<Record> {
+    pub(crate) fn load_after(&self, last: Option<&Record>, bytes: usize) -> Vec<Record> {
         let evicted = self.retained_after(last).filter(|it| it.is_evicted());
         let mut batch = take_batch(evicted.cloned(), bytes);
         self.files.load_intact(&mut batch);
