@@ -18,5 +18,6 @@ pub mod survey;
 
 pub use metastore_raft as raft;
 pub use metastore_store::{
-    api, auth, backup, config, conversion, etcd_snapshot, mvcc, sizes, state, storage, watch,
+    api, auth, backup, config, conversion, etcd_snapshot, mvcc, quorum, sizes, state, storage,
+    watch,
 };

@@ -12,6 +12,7 @@ use std::cmp::Ordering;
 use crate::api::history::{Fork, Position};
 use crate::api::join::MemberList;
 use crate::api::standing::Standing;
+use crate::quorum::is_majority;
 
 /// The election timeouts for which a process listens before it bootstraps or is forced. A member calls once in each.
 const LISTEN_TIMEOUTS: u32 = 2;
@@ -105,7 +106,7 @@ fn is_majority_of(cluster: &Standing, list: MemberList<'_>) -> bool {
         voters.any(|it| it.name == *name || has_url(&it.peer_urls))
     };
     let names = list.names();
-    2 * names.iter().copied().filter(is_member).count() > names.len()
+    is_majority(names.iter().copied().filter(is_member).count(), names.len())
 }
 
 /// Whether an operator has forced `forced` to leave the history of `old`.

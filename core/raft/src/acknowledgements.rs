@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use metastore_store::quorum::is_quorum;
 use openraft::EntryPayload;
 
 use super::log_storage::LogStorage;
@@ -27,11 +28,11 @@ impl Acknowledgements {
         let Some(applied) = data.last_applied.filter(|it| log.has_led(own, *it)) else {
             return;
         };
-        let has_it = |id: &&u64| match **id == own {
+        let has_it = |id: u64| match id == own {
             true => !log.is_unsynced(applied),
-            false => self.0.get(id).is_some_and(|it| *it >= applied.index()),
+            false => self.0.get(&id).is_some_and(|it| *it >= applied.index()),
         };
-        let mut configurations = data.membership.membership().get_joint_config().iter();
+        let voter_sets = data.membership.membership().get_joint_config();
         // A membership takes effect when it is appended, so the voters of a later one may have committed the entry.
         let has_later_membership = || {
             let later = log.entries_from(applied.index() + 1);
@@ -40,8 +41,7 @@ impl Acknowledgements {
                 .any(|it| matches!(it.payload, EntryPayload::Membership(_)))
         };
         assert!(
-            configurations.all(|voters| 2 * voters.iter().filter(has_it).count() > voters.len())
-                || has_later_membership(),
+            is_quorum(voter_sets, has_it) || has_later_membership(),
             "a leader shows an entry only after a quorum's fsync"
         );
     }

@@ -15,6 +15,7 @@ use crate::api::join::{
     ClusterDescription, Intent, JoinRequest, JoinResponse, MemberList, Obstacle, Verdict,
 };
 use crate::api::standing::{Answer, Details, Question, Standing};
+use crate::quorum::is_majority;
 
 /// How long a member that has its proof waits for silent ones, which may have the same flag and a longer log.
 const PATIENCE: Duration = Duration::from_secs(5);
@@ -140,7 +141,7 @@ impl Forcer {
         }
         let waited = now - self.began;
         // A silent member may be the one to which this history has yielded.
-        let is_lost = 2 * survivors.len() <= listed.len()
+        let is_lost = !is_majority(survivors.len(), listed.len())
             && !self.may_have_quorum(&survivors)
             && (!is_abandoned || silent.is_empty());
         let has_waited = now >= self.listens_until && (silent.is_empty() || waited >= PATIENCE);
@@ -158,7 +159,8 @@ impl Forcer {
             lost.any(|(name, url)| member.name == name || member.is(("", url)))
         };
         let voters = self.own.voters().count();
-        voters > 1 && 2 * self.own.voters().filter(is_lost).count() < voters
+        let lost = self.own.voters().filter(is_lost).count();
+        voters > 1 && is_majority(voters - lost, voters)
     }
 
     fn objection(&self, response: &JoinResponse, standing: Option<&Standing>) -> Option<Decision> {

@@ -5,6 +5,7 @@
 //!
 //! | layer | what it holds |
 //! |---|---|
+//! | [`quorum`] | what counts as a majority and as a quorum |
 //! | [`api`] | requests, responses, errors, keys |
 //! | [`mvcc`] | the multi-version store: keys, leases attached to them, transactions |
 //! | [`auth`] | users, roles, and what each request needs |
@@ -30,6 +31,7 @@ pub mod config;
 pub mod conversion;
 pub mod etcd_snapshot;
 pub mod mvcc;
+pub mod quorum;
 pub mod sizes;
 pub mod state;
 pub mod storage;

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use metastore_core::api::response::MemberInfo;
+use metastore_core::quorum::majority;
 use metastore_proto::metastorepb::{MemberStatus, OverviewRequest};
 use metastore_proto::peer::admin_request::Query;
 use tokio::time::{Instant, sleep};
@@ -94,5 +95,5 @@ pub fn is_working_voter(member: &MemberStatus) -> bool {
 
 /// The number of voters that form a majority.
 pub(super) fn quorum(members: &[MemberStatus]) -> usize {
-    members.iter().filter(|it| !it.is_learner).count() / 2 + 1
+    majority(members.iter().filter(|it| !it.is_learner).count())
 }

@@ -21,6 +21,7 @@ use std::time::Duration;
 
 use crate::member::context::Context;
 use crate::member::kept::Kept;
+use crate::quorum::is_majority;
 use crate::raft::network::Request;
 use crate::raft::state_machine::StateDigest;
 
@@ -404,10 +405,10 @@ fn result(
     let mut disputed = None;
     for hash in own.iter().rev() {
         let (same, different) = count(hash, others);
-        if 2 * different > voters {
+        if is_majority(different, voters) {
             return CheckResult::Corrupt(hash.index);
         }
-        let agreed = same > 0 && 2 * (same + usize::from(votes)) > voters;
+        let agreed = same > 0 && is_majority(same + usize::from(votes), voters);
         if agreed && (disputed.is_none() || different > 0) {
             return CheckResult::Sound;
         }

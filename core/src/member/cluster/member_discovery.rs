@@ -21,6 +21,7 @@ use std::time::Duration;
 use crate::api::history::Address;
 use crate::member::context::Context;
 use crate::member::kept::Kept;
+use crate::quorum::majority;
 use crate::raft::message::Body;
 use crate::raft::metrics;
 use crate::raft::network::{Reply, Request};
@@ -306,7 +307,7 @@ impl MemberDiscovery {
         let others = || voters.iter().filter(|id| **id != cx.id);
         let needed = match others().count() {
             2 => 1,
-            count => count / 2 + 1,
+            count => majority(count),
         };
         let agreeing = others().filter(|id| self.removed_by.contains(id));
         agreeing.count() >= needed

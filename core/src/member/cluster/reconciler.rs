@@ -16,6 +16,7 @@ use crate::api::join::{
 use crate::api::membership::MembershipChange;
 use crate::api::response::MemberInfo;
 use crate::member::context::Context;
+use crate::quorum::is_majority;
 
 /// The election timeouts for which others wait for a joining member that is not an active learner.
 const JOIN_TIMEOUTS: u32 = 10;
@@ -166,7 +167,7 @@ fn unlisted_member(cx: &Context) -> Option<u64> {
     let voters = || members(cx).filter(|it| !it.is_learner);
     // The state counts only the members that have started, which after a restore may be a single one.
     let agreeing = voters().filter(|it| has_desired_list(cx, it));
-    let is_agreed = 2 * agreeing.count() > voters().count();
+    let is_agreed = is_majority(agreeing.count(), voters().count());
     // A voter that works is given up only when all listed members vote and are sound, so the quorum never depends on it.
     // They must also have been checked, or it could be the last good copy.
     let working = voters()

@@ -21,6 +21,7 @@ use std::time::Duration;
 use super::corruption_check::Comparison;
 use crate::member::context::Context;
 use crate::member::{Output, Report};
+use crate::quorum::{is_majority, is_quorum};
 use crate::raft::metrics;
 use crate::raft::outbox::SnapshotRequest;
 
@@ -164,12 +165,8 @@ impl Voters {
         };
         // A follower applies the entries only after this leader has committed one of its own, which takes a quorum.
         let (term, committed) = metrics::term_and_committed(&cx.raft);
-        let is_quorum = |voters: &BTreeSet<u64>| {
-            let ready = voters.iter().filter(|id| **id == cx.id || has_entries(id));
-            2 * ready.count() > voters.len()
-        };
         let can_commit = committed.is_some_and(|id| id.committed_leader_id().term == term)
-            || configs.iter().all(is_quorum);
+            || is_quorum(configs, |id| id == cx.id || has_entries(&id));
         let can_answer = |id: &u64| can_commit && has_entries(id) && !receivers.contains(id);
         let awaited = others.iter().copied();
         let awaited = awaited.filter(|id| *id != request.target && (is_early || can_answer(id)));
@@ -209,7 +206,8 @@ impl Voters {
         };
         let differs = |id: &&u64| comparisons.get(id).is_some_and(|it| !it.is_equal);
         let agreeing = self.others.iter().filter(agrees).count();
-        let is_majority_of = |count| 2 * (agreeing + usize::from(self.includes_leader)) > count;
+        let is_majority_of =
+            |count| is_majority(agreeing + usize::from(self.includes_leader), count);
         if is_majority_of(self.count) {
             Verdict::Send
         } else if let Some(id) = self.others.iter().find(differs) {

@@ -6,6 +6,7 @@ use std::time::Duration;
 use crate::api::error::MembershipError;
 use crate::api::membership::MembershipChange;
 use crate::api::response::MemberInfo;
+use crate::quorum::majority;
 
 /// The configured rules.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -104,7 +105,7 @@ pub(crate) fn check(
                 return Err(MembershipError::NotInSync);
             }
             let voters = cluster.voters().count();
-            if rules.strict && started(cluster.voters()) + 1 < quorum(voters + 1) {
+            if rules.strict && started(cluster.voters()) + 1 < majority(voters + 1) {
                 return Err(MembershipError::NotEnoughStarted);
             }
             match member.is_learner {
@@ -148,7 +149,7 @@ pub fn check_contacts(
         MembershipChange::Add { learner, .. } => {
             let needed = match voters().count() {
                 0 | 1 => return Ok(()),
-                voters => quorum(voters + 1),
+                voters => majority(voters + 1),
             };
             if !learner && started(voters()) < needed {
                 return Err(MembershipError::NotEnoughStarted);
@@ -160,7 +161,7 @@ pub fn check_contacts(
                 return Ok(());
             }
             let rest = || voters().filter(|voter| voter.id != *id);
-            let needed = quorum(rest().count());
+            let needed = majority(rest().count());
             if started(rest()) < needed {
                 return Err(MembershipError::NotEnoughStarted);
             }
@@ -195,7 +196,7 @@ pub(crate) fn must_wait(change: &MembershipChange, cluster: &ClusterStatus<'_>) 
     let mut voters = cluster.voters();
     let added_as_voter =
         |it: &MemberInfo| !cluster.voting.contains(&it.id) && cluster.active.contains(&it.id);
-    cluster.voting.contains(id) && active < quorum(rest().count()) && voters.any(added_as_voter)
+    cluster.voting.contains(id) && active < majority(rest().count()) && voters.any(added_as_voter)
 }
 
 /// A quorum must remain even if the new member never starts. A cluster of one may always grow.
@@ -204,11 +205,11 @@ fn may_add(cluster: &ClusterStatus<'_>, learner: bool) -> Result<(), MembershipE
     if voters <= 1 {
         return Ok(());
     }
-    if !learner && started(cluster.voters()) < quorum(voters + 1) {
+    if !learner && started(cluster.voters()) < majority(voters + 1) {
         return Err(MembershipError::NotEnoughStarted);
     }
     let active = cluster.voters().filter(|v| cluster.active.contains(&v.id));
-    if active.count() < quorum(voters + 1) {
+    if active.count() < majority(voters + 1) {
         return Err(MembershipError::Unhealthy);
     }
     Ok(())
@@ -217,7 +218,7 @@ fn may_add(cluster: &ClusterStatus<'_>, learner: bool) -> Result<(), MembershipE
 /// A quorum of the remaining voters must have started. It must also be active, unless the removed member is not.
 fn may_remove(cluster: &ClusterStatus<'_>, id: u64) -> Result<(), MembershipError> {
     let rest = || cluster.voters().filter(|voter| voter.id != id);
-    let needed = quorum(rest().count());
+    let needed = majority(rest().count());
     if started(rest()) < needed {
         return Err(MembershipError::NotEnoughStarted);
     }
@@ -232,10 +233,6 @@ fn may_remove(cluster: &ClusterStatus<'_>, id: u64) -> Result<(), MembershipErro
 /// Counts the members that have started once. Those have published their name.
 fn started<'a>(members: impl Iterator<Item = &'a MemberInfo>) -> usize {
     members.filter(|member| !member.name.is_empty()).count()
-}
-
-fn quorum(voters: usize) -> usize {
-    voters / 2 + 1
 }
 
 #[cfg(test)]

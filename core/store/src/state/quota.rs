@@ -27,6 +27,7 @@ use crate::auth::AuthStore;
 use crate::mvcc::leases::Leases;
 use crate::mvcc::store::{LEASE_MEMORY_BYTES, LEASE_QUOTA_BYTES};
 use crate::mvcc::{PrefixSizes, Record, Store, View, footprint};
+use crate::quorum::majority;
 
 /// The entries of lower cluster versions were applied without a check of the quotas.
 pub(super) const CHECKED_AT_APPLY_SINCE: u32 = 3;
@@ -74,7 +75,7 @@ impl Limits {
         let mut present = voters.to_vec();
         present.retain(|it| !absent.contains(&it.member_id));
         let quorum = match version >= QUORUM_ROOM_SINCE {
-            true => (present.len() + absent.len()) / 2 + 1,
+            true => majority(present.len() + absent.len()),
             false => present.len(),
         };
         let configured = reached_by(voters.len(), voters, |it| it.backend_quota_bytes);

@@ -5,6 +5,7 @@ use std::time::Duration;
 use super::has_quorum_rule;
 use crate::api::command::{Absence, Request};
 use crate::member::context::Context;
+use crate::quorum::is_quorum;
 use crate::raft::message::Notice;
 use crate::raft::metrics::Progress;
 use crate::state::quota::Limits;
@@ -35,13 +36,12 @@ pub(in crate::member) fn is_sound(cx: &Context, id: u64) -> bool {
 /// Whether the voters that answer this leader and send no notices are a quorum. The leader counts only if it `counts_itself`.
 pub(super) fn has_sound_quorum(cx: &Context, counts_itself: bool) -> bool {
     let active = Progress::of(&cx.raft, cx.now, evidence_time(cx)).active;
-    let counts = |id: &&u64| match **id == cx.id {
+    let counts = |id: u64| match id == cx.id {
         true => counts_itself,
-        false => active.contains(id) && notice_of(cx, **id).is_none(),
+        false => active.contains(&id) && notice_of(cx, id).is_none(),
     };
     let membership = cx.newest_membership();
-    let mut configurations = membership.membership().get_joint_config().iter();
-    configurations.all(|voters| 2 * voters.iter().filter(counts).count() > voters.len())
+    is_quorum(membership.membership().get_joint_config(), counts)
 }
 
 /// Keeps [`ClusterState::absent`](crate::state::cluster::ClusterState::absent) up to date, as far as it matters.

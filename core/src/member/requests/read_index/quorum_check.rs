@@ -13,6 +13,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use crate::member::context::Context;
+use crate::quorum::is_quorum;
 use crate::raft::message::Forwarded;
 use crate::raft::types::StoredMembership;
 
@@ -56,9 +57,8 @@ impl QuorumCheck {
 
     /// Like [`QuorumCheck::has_quorum`], if `follower` is counted too.
     pub(super) fn has_quorum_with(&self, follower: Option<u64>) -> bool {
-        let counts = |id: &&u64| self.responded.contains(id) || follower == Some(**id);
-        let mut configs = self.membership.membership().get_joint_config().iter();
-        configs.all(|voters| 2 * voters.iter().filter(counts).count() > voters.len())
+        let counts = |id: u64| self.responded.contains(&id) || follower == Some(id);
+        is_quorum(self.membership.membership().get_joint_config(), counts)
     }
 
     /// The voters that have not responded.
