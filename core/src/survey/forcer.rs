@@ -12,7 +12,7 @@ use std::time::Duration;
 use super::LISTEN_TIMEOUTS;
 use crate::api::history::{Address, Position};
 use crate::api::join::{
-    ClusterDescription, Intent, JoinRequest, JoinResponse, MemberList, Obstacle, Verdict,
+    ClusterDescription, Intent, JoinRequest, JoinResponse, JoinVerdict, MemberList, Obstacle,
 };
 use crate::api::standing::{Answer, Details, Question, Standing};
 use crate::quorum::is_majority;
@@ -92,7 +92,7 @@ impl Forcer {
             is_initial: false,
         };
         Answer {
-            response: JoinResponse::Member(cluster, Verdict::Wait(Obstacle::NoQuorum)),
+            response: JoinResponse::Member(cluster, JoinVerdict::Wait(Obstacle::NoQuorum)),
             details: Details {
                 standing: Some(self.own.clone()),
                 ..Details::default()
@@ -169,7 +169,7 @@ impl Forcer {
         };
         match standing {
             Some(other) if other.has_yielded => None,
-            _ if *verdict != Verdict::Wait(Obstacle::NoQuorum) => Some(Decision::MayHaveQuorum),
+            _ if *verdict != JoinVerdict::Wait(Obstacle::NoQuorum) => Some(Decision::MayHaveQuorum),
             Some(other) if self.defers_to(other) || self.is_behind(other) => {
                 Some(Decision::DeferTo(other.member.name.clone()))
             }

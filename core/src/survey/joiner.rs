@@ -17,7 +17,7 @@ use std::time::Duration;
 use super::{LISTEN_TIMEOUTS, is_majority_of, must_yield};
 use crate::api::history::History;
 use crate::api::join::{
-    ClusterDescription, Intent, JoinRequest, JoinResponse, MemberList, Obstacle, Verdict,
+    ClusterDescription, Intent, JoinRequest, JoinResponse, JoinVerdict, MemberList, Obstacle,
 };
 use crate::api::standing::{Answer, Details, Question, Standing};
 
@@ -75,7 +75,7 @@ pub struct Joiner {
 /// The answer of a member.
 struct Candidate<'a> {
     cluster: &'a ClusterDescription,
-    verdict: Verdict,
+    verdict: JoinVerdict,
     history: History,
     /// It is `None` unless the member belongs at the URL that was asked, and its release sends a standing.
     standing: Option<&'a Standing>,
@@ -305,14 +305,14 @@ impl Joiner {
     }
 
     /// Old data may be given up only after their own cluster has removed their member.
-    fn check_owner(&self, cluster: &ClusterDescription, verdict: Verdict) -> Verdict {
+    fn check_owner(&self, cluster: &ClusterDescription, verdict: JoinVerdict) -> JoinVerdict {
         let is_foreign = |former: Owner| {
             former.cluster_id != cluster.id
-                || matches!(verdict, Verdict::Added | Verdict::MayAdd)
+                || matches!(verdict, JoinVerdict::Added | JoinVerdict::MayAdd)
                     && cluster.members.contains_key(&former.member_id)
         };
         match self.former.is_some_and(is_foreign) {
-            true => Verdict::Wait(Obstacle::ForeignData),
+            true => JoinVerdict::Wait(Obstacle::ForeignData),
             false => verdict,
         }
     }
@@ -321,11 +321,11 @@ impl Joiner {
         let cluster = candidate.cluster;
         self.discovered = cluster.members.values().flatten().cloned().collect();
         self.intent = match candidate.verdict {
-            Verdict::Removed => return Decision::DrawNewId,
-            Verdict::Added => return Decision::Start(cluster.clone()),
-            Verdict::Wait(obstacle) => return Decision::Wait(obstacle),
-            Verdict::MayReplace(id) => Intent::Replace(id),
-            Verdict::MayAdd => Intent::Add,
+            JoinVerdict::Removed => return Decision::DrawNewId,
+            JoinVerdict::Added => return Decision::Start(cluster.clone()),
+            JoinVerdict::Wait(obstacle) => return Decision::Wait(obstacle),
+            JoinVerdict::MayReplace(id) => Intent::Replace(id),
+            JoinVerdict::MayAdd => Intent::Add,
         };
         self.addressee = Some(candidate.history);
         Decision::Continue

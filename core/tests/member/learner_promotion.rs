@@ -2,7 +2,7 @@
 
 use super::*;
 use metastore_core::api::command::MemberAttributes;
-use metastore_core::api::join::{Intent, JoinRequest, JoinResponse, Obstacle, Verdict};
+use metastore_core::api::join::{Intent, JoinRequest, JoinResponse, JoinVerdict, Obstacle};
 use metastore_core::raft::message::Notice;
 use metastore_core::state::cluster::VERSION;
 
@@ -142,9 +142,12 @@ fn a_learner_in_trouble_does_not_keep_the_next_member_from_joining() {
             other => panic!("{other:?}"),
         }
     };
-    assert_eq!(verdict(&cluster), Verdict::Wait(Obstacle::OtherIsJoining));
+    assert_eq!(
+        verdict(&cluster),
+        JoinVerdict::Wait(Obstacle::OtherIsJoining)
+    );
     cluster.pass_in_trouble(SECONDS);
-    assert_eq!(verdict(&cluster), Verdict::MayAdd);
+    assert_eq!(verdict(&cluster), JoinVerdict::MayAdd);
 }
 
 #[test]

@@ -4,7 +4,7 @@ use super::*;
 use metastore_core::api::command::MemberAttributes;
 use metastore_core::api::history::Fork;
 use metastore_core::api::join::{
-    ClusterDescription, Intent, JoinRequest, JoinResponse, Obstacle, Verdict,
+    ClusterDescription, Intent, JoinRequest, JoinResponse, JoinVerdict, Obstacle,
 };
 use metastore_core::api::standing::{Answer, Details, Question};
 use metastore_core::state::cluster::VERSION;
@@ -202,8 +202,8 @@ fn a_leader_asks_only_the_members_that_do_not_follow_it() {
 #[test]
 fn a_member_that_a_force_has_left_is_told_of_its_removal_only_if_it_never_started() {
     for (name, expected) in [
-        ("m2", Verdict::Wait(Obstacle::ForeignData)),
-        ("", Verdict::Removed),
+        ("m2", JoinVerdict::Wait(Obstacle::ForeignData)),
+        ("", JoinVerdict::Removed),
     ] {
         let JoinResponse::Member(_, verdict) = outranked_by(name).1.response else {
             panic!("a member answers")
@@ -253,7 +253,7 @@ fn a_removal_by_release_0_2_0_is_believed_only_if_it_cannot_be_a_force() {
             members,
             is_initial: false,
         };
-        let response = JoinResponse::Member(described, Verdict::Removed);
+        let response = JoinResponse::Member(described, JoinVerdict::Removed);
         let details = Details::default();
         let answer = Answer { response, details };
         let outputs = outputs_after(&mut cluster, url, answer);

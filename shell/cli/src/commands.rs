@@ -17,7 +17,7 @@ mod prune;
 mod quota;
 mod restore;
 mod save;
-mod status;
+mod snapshot_status;
 mod text;
 mod top;
 mod who;
@@ -60,7 +60,7 @@ enum Snapshot {
     Save(save::Save),
     Export(export::Export),
     Restore(restore::Restore),
-    Status(status::Status),
+    Status(snapshot_status::SnapshotStatus),
     List(list::List),
     Prune(prune::Prune),
 }

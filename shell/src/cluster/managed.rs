@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use metastore_core::api::history::Position;
-use metastore_core::api::join::{ClusterDescription, JoinResponse, Obstacle, Verdict};
+use metastore_core::api::join::{ClusterDescription, JoinResponse, JoinVerdict, Obstacle};
 use metastore_core::api::standing::{Answer, Question, Standing};
 use metastore_core::survey::forcer::{self, Forcer};
 use metastore_core::survey::joiner::{Decision, Joiner, Owner};
@@ -216,7 +216,7 @@ fn data_files(data: &DataDir) -> BTreeSet<PathBuf> {
 /// Whether the other answers are not worth a long wait. Only the leader can admit this process, however long its name takes to
 /// resolve.
 fn ends_round(answer: &Answer) -> bool {
-    matches!(answer.response, JoinResponse::Member(_, it) if it != Verdict::Wait(Obstacle::LeaderIsSilent))
+    matches!(answer.response, JoinResponse::Member(_, it) if it != JoinVerdict::Wait(Obstacle::LeaderIsSilent))
 }
 
 /// A location that cannot be listed may have backups.

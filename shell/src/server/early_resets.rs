@@ -21,7 +21,7 @@ pub(super) struct EarlyResets(AtomicUsize);
 
 /// What to do with a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Verdict {
+pub(super) enum ConnectionVerdict {
     Serve,
     /// Send GOAWAY. gRPC clients then make new calls on a new connection and lose none of their open ones. The first
     /// reaction must be this mild, because a server that was paused sees the calls that timed out meanwhile as early
@@ -46,11 +46,11 @@ impl EarlyResets {
         }
     }
 
-    pub(super) fn verdict(&self) -> Verdict {
+    pub(super) fn verdict(&self) -> ConnectionVerdict {
         match self.0.load(Relaxed) / TOLERATED {
-            0 => Verdict::Serve,
-            1 => Verdict::AskToLeave,
-            _ => Verdict::Close,
+            0 => ConnectionVerdict::Serve,
+            1 => ConnectionVerdict::AskToLeave,
+            _ => ConnectionVerdict::Close,
         }
     }
 }
@@ -68,12 +68,12 @@ mod tests {
             resets.responded();
             resets.responded();
         }
-        for expected in [Verdict::Serve, Verdict::AskToLeave] {
+        for expected in [ConnectionVerdict::Serve, ConnectionVerdict::AskToLeave] {
             for _ in 0..TOLERATED {
                 assert_eq!(resets.verdict(), expected);
                 resets.reset(None);
             }
         }
-        assert_eq!(resets.verdict(), Verdict::Close);
+        assert_eq!(resets.verdict(), ConnectionVerdict::Close);
     }
 }

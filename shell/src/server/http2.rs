@@ -16,7 +16,7 @@ use tokio::task::coop::unconstrained;
 use tokio::time::{sleep, timeout};
 
 use super::connections::ConnectionOptions;
-use super::early_resets::Verdict;
+use super::early_resets::ConnectionVerdict;
 use super::http2_response::send_served;
 use super::http2_response::{send_direct, send_response, unless_reset};
 use super::router::{Route, Router};
@@ -57,7 +57,7 @@ pub(super) async fn serve(
     let pings = connection.ping_pong().expect("it is taken once");
     let mut direct_calls = FuturesUnordered::new();
     let mut stop = pin!(router.load.shutdown.closing().fuse());
-    let (resets, mut verdict) = (&router.resets, Verdict::Serve);
+    let (resets, mut verdict) = (&router.resets, ConnectionVerdict::Serve);
     let requests = poll_fn(|cx| {
         if stop.as_mut().poll(cx).is_ready() {
             connection.graceful_shutdown();
@@ -67,7 +67,9 @@ pub(super) async fn serve(
                 verdict = resets.verdict();
                 tracing::debug!(?verdict, "a client resets its streams in a flood");
                 match verdict {
-                    Verdict::Close => connection.abrupt_shutdown(Reason::ENHANCE_YOUR_CALM),
+                    ConnectionVerdict::Close => {
+                        connection.abrupt_shutdown(Reason::ENHANCE_YOUR_CALM)
+                    }
                     _ => connection.graceful_shutdown(),
                 }
             }

@@ -11,7 +11,7 @@ use std::time::Duration;
 use super::drop_out::quorum::{is_sound, notice_of};
 use super::member_discovery::{is_removed, left_member};
 use crate::api::join::{
-    ClusterDescription, Intent, JoinRequest, JoinResponse, MemberList, Obstacle, Verdict,
+    ClusterDescription, Intent, JoinRequest, JoinResponse, JoinVerdict, MemberList, Obstacle,
 };
 use crate::api::membership::MembershipChange;
 use crate::api::response::MemberInfo;
@@ -77,10 +77,10 @@ impl Reconciler {
         request: JoinRequest,
     ) -> Option<MembershipChange> {
         let change = match (request.intent, self.verdict(cx, &request)) {
-            (Intent::Replace(id), Verdict::MayReplace(former)) if id == former => {
+            (Intent::Replace(id), JoinVerdict::MayReplace(former)) if id == former => {
                 MembershipChange::Remove { id }
             }
-            (Intent::Add, Verdict::MayAdd) => MembershipChange::Add {
+            (Intent::Add, JoinVerdict::MayAdd) => MembershipChange::Add {
                 id: request.id,
                 peer_urls: request.peer_urls,
                 learner: true,
@@ -94,20 +94,20 @@ impl Reconciler {
         Some(change)
     }
 
-    fn verdict(&self, cx: &Context, request: &JoinRequest) -> Verdict {
+    fn verdict(&self, cx: &Context, request: &JoinRequest) -> JoinVerdict {
         // Release 0.2.0 would give up its data if it were told that it is removed. A member without a name never had any.
         if left_member(cx, request.id).is_some_and(|it| !it.name.is_empty()) {
-            Verdict::Wait(Obstacle::ForeignData)
+            JoinVerdict::Wait(Obstacle::ForeignData)
         } else if request.id == 0 || is_removed(cx, request.id) {
-            Verdict::Removed
+            JoinVerdict::Removed
         } else if members(cx).any(|it| it.id == request.id) {
-            Verdict::Added
+            JoinVerdict::Added
         } else {
-            self.admit(cx, request).unwrap_or_else(Verdict::Wait)
+            self.admit(cx, request).unwrap_or_else(JoinVerdict::Wait)
         }
     }
 
-    fn admit(&self, cx: &Context, request: &JoinRequest) -> Result<Verdict, Obstacle> {
+    fn admit(&self, cx: &Context, request: &JoinRequest) -> Result<JoinVerdict, Obstacle> {
         let require = |holds: bool, otherwise| holds.then_some(()).ok_or(otherwise);
         let (list, name) = (desired(cx), request.name.as_str());
         require(cx.leader().is_some(), Obstacle::NoQuorum)?;
@@ -130,7 +130,7 @@ impl Reconciler {
         let is_busy = self.joining.as_ref().is_some_and(is_awaited)
             || joining_learners(cx).any(|it| is_catching_up(it.id));
         require(!is_busy, Obstacle::OtherIsJoining)?;
-        Ok(former.map_or(Verdict::MayAdd, |it| Verdict::MayReplace(it.id)))
+        Ok(former.map_or(JoinVerdict::MayAdd, |it| JoinVerdict::MayReplace(it.id)))
     }
 }
 

@@ -42,9 +42,9 @@ pub(crate) struct SnapshotCheck {
     is_reported: bool,
 }
 
-/// A later variant overrides an earlier one.
+/// Whether a waiting snapshot is sent. A later variant overrides an earlier one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Verdict {
+enum SnapshotVerdict {
     Send,
     /// Voters still have to be asked, or have not answered yet.
     Wait,
@@ -79,8 +79,8 @@ impl SnapshotCheck {
         let receivers = BTreeSet::from_iter(self.waiting.keys().copied());
         for (target, (since, request)) in std::mem::take(&mut self.waiting) {
             let verdict = match is_corrupt {
-                _ if !is_checked(cx) => Verdict::Send,
-                true => Verdict::Withhold(cx.id),
+                _ if !is_checked(cx) => SnapshotVerdict::Send,
+                true => SnapshotVerdict::Withhold(cx.id),
                 false => {
                     let all = Voters::of(cx, &request, since, &self.heard, &receivers);
                     let checked = all.clone().without(cx.id, &cx.published.cluster.unchecked);
@@ -91,15 +91,15 @@ impl SnapshotCheck {
                     verdict(all).max(verdict(checked))
                 }
             };
-            if verdict == Verdict::Send {
+            if verdict == SnapshotVerdict::Send {
                 self.is_reported = false;
                 cx.executor.enter(|| request.allow());
                 continue;
             }
             // Raft also asks for members that are down. Those are no reason to compare or to alarm anybody.
             let is_up = self.heard.contains(&target);
-            needs_comparison |= is_up && verdict == Verdict::Wait;
-            if let Verdict::Withhold(differs) = verdict
+            needs_comparison |= is_up && verdict == SnapshotVerdict::Wait;
+            if let SnapshotVerdict::Withhold(differs) = verdict
                 && is_up
                 && !std::mem::replace(&mut self.is_reported, true)
             {
@@ -199,7 +199,7 @@ impl Voters {
     }
 
     /// The verdict on a snapshot at this index.
-    fn verdict(&self, comparisons: &BTreeMap<u64, Comparison>, index: u64) -> Verdict {
+    fn verdict(&self, comparisons: &BTreeMap<u64, Comparison>, index: u64) -> SnapshotVerdict {
         let agrees = |id: &&u64| {
             let comparison = comparisons.get(id);
             comparison.is_some_and(|it| it.is_equal && it.index >= index)
@@ -209,20 +209,20 @@ impl Voters {
         let is_majority_of =
             |count| is_majority(agreeing + usize::from(self.includes_leader), count);
         if is_majority_of(self.count) {
-            Verdict::Send
+            SnapshotVerdict::Send
         } else if let Some(id) = self.others.iter().find(differs) {
             let lagging = self.others.intersection(&self.receivers);
             let abstainers = lagging.filter(|id| !agrees(id) && !differs(id)).count();
             let is_tie = self.awaited.iter().all(|id| agrees(&id) || differs(&id))
                 && self.others.iter().filter(differs).count() <= agreeing + 1;
             match is_majority_of(self.count - abstainers) || self.allows_tie && is_tie {
-                true => Verdict::Send,
-                false => Verdict::Withhold(*id),
+                true => SnapshotVerdict::Send,
+                false => SnapshotVerdict::Withhold(*id),
             }
         } else if self.awaited.iter().all(|id| agrees(&id)) {
-            Verdict::Send
+            SnapshotVerdict::Send
         } else {
-            Verdict::Wait
+            SnapshotVerdict::Wait
         }
     }
 }
@@ -232,7 +232,7 @@ mod tests {
     use super::*;
 
     /// The verdict of leader 1 on a snapshot at index 10. Each comparison is a voter, an index and whether it agrees.
-    fn verdict(count: u64, awaited: &[u64], comparisons: &[(u64, u64, bool)]) -> Verdict {
+    fn verdict(count: u64, awaited: &[u64], comparisons: &[(u64, u64, bool)]) -> SnapshotVerdict {
         verdict_with(&[], count, awaited, comparisons)
     }
 
@@ -241,7 +241,7 @@ mod tests {
         count: u64,
         awaited: &[u64],
         comparisons: &[(u64, u64, bool)],
-    ) -> Verdict {
+    ) -> SnapshotVerdict {
         let voters = Voters {
             count: usize::try_from(count).expect("a few voters"),
             includes_leader: true,
@@ -258,27 +258,33 @@ mod tests {
 
     #[test]
     fn a_majority_decides_and_without_one_any_voter_can_object() {
-        assert_eq!(verdict(1, &[], &[]), Verdict::Send);
-        assert_eq!(verdict(3, &[2], &[]), Verdict::Wait);
-        assert_eq!(verdict(3, &[2], &[(2, 9, true)]), Verdict::Wait);
-        assert_eq!(verdict(3, &[2], &[(2, 10, true)]), Verdict::Send);
-        assert_eq!(verdict(3, &[], &[]), Verdict::Send);
+        assert_eq!(verdict(1, &[], &[]), SnapshotVerdict::Send);
+        assert_eq!(verdict(3, &[2], &[]), SnapshotVerdict::Wait);
+        assert_eq!(verdict(3, &[2], &[(2, 9, true)]), SnapshotVerdict::Wait);
+        assert_eq!(verdict(3, &[2], &[(2, 10, true)]), SnapshotVerdict::Send);
+        assert_eq!(verdict(3, &[], &[]), SnapshotVerdict::Send);
         // The objection stands when its voter has gone down.
-        assert_eq!(verdict(3, &[], &[(2, 9, false)]), Verdict::Withhold(2));
+        assert_eq!(
+            verdict(3, &[], &[(2, 9, false)]),
+            SnapshotVerdict::Withhold(2)
+        );
         let outvoted = [(2, 10, false), (3, 10, true)];
-        assert_eq!(verdict(3, &[3], &outvoted), Verdict::Send);
-        assert_eq!(verdict(5, &[3, 4], &outvoted), Verdict::Withhold(2));
-        assert_eq!(verdict(5, &[3, 4], &outvoted[1..]), Verdict::Wait);
+        assert_eq!(verdict(3, &[3], &outvoted), SnapshotVerdict::Send);
+        assert_eq!(verdict(5, &[3, 4], &outvoted), SnapshotVerdict::Withhold(2));
+        assert_eq!(verdict(5, &[3, 4], &outvoted[1..]), SnapshotVerdict::Wait);
     }
 
     #[test]
     fn voters_that_wait_for_snapshots_abstain_unless_they_have_disagreed() {
         let of_five = |receivers, comparisons| verdict_with(receivers, 5, &[], comparisons);
         let outvoted = [(2, 10, false), (3, 10, true), (4, 9, false)];
-        assert_eq!(of_five(&[4, 5], &outvoted[..2]), Verdict::Send);
-        assert_eq!(of_five(&[5], &outvoted[..2]), Verdict::Withhold(2));
-        assert_eq!(of_five(&[4, 5], &outvoted), Verdict::Withhold(2));
+        assert_eq!(of_five(&[4, 5], &outvoted[..2]), SnapshotVerdict::Send);
+        assert_eq!(of_five(&[5], &outvoted[..2]), SnapshotVerdict::Withhold(2));
+        assert_eq!(of_five(&[4, 5], &outvoted), SnapshotVerdict::Withhold(2));
         // The leader alone outvotes nobody.
-        assert_eq!(of_five(&[3, 4, 5], &outvoted[..1]), Verdict::Withhold(2));
+        assert_eq!(
+            of_five(&[3, 4, 5], &outvoted[..1]),
+            SnapshotVerdict::Withhold(2)
+        );
     }
 }

@@ -20,7 +20,7 @@ use self::standing::{checksums_of, own_list, standing};
 use crate::api::command::{NewHistory, Request};
 use crate::api::history::Fork;
 use crate::api::join::{
-    ClusterDescription, Intent, JoinRequest, JoinResponse, MemberList, Verdict,
+    ClusterDescription, Intent, JoinRequest, JoinResponse, JoinVerdict, MemberList,
 };
 use crate::api::standing::{Answer, Details, Findings, Question, Rival, Standing, Yielded};
 use crate::member::Output;
@@ -275,7 +275,7 @@ impl Survey {
         own.removed.extend(&own.unapplied_removals);
         let Some(other) = details.standing else {
             let is_same = self.handle_old_release(&own, (round, url), &cluster);
-            let is_removed = verdict == Verdict::Removed && !own.has_yielded && is_same;
+            let is_removed = verdict == JoinVerdict::Removed && !own.has_yielded && is_same;
             return (is_removed && retires(cx, &own)).then_some(Action::Retire(cluster.id));
         };
         if !addresses(cx, &own).any(|it| it.1 == url && other.member.is(it)) {
@@ -316,7 +316,7 @@ impl Survey {
         cx: &Context,
         (own, other): (&Standing, &Standing),
         (round, url): (u64, String),
-        (cluster, verdict): (ClusterDescription, Verdict),
+        (cluster, verdict): (ClusterDescription, JoinVerdict),
     ) -> Option<Action> {
         if other.member.id == cx.id {
             self.original = Some((round, url));
@@ -331,7 +331,7 @@ impl Survey {
             return resumes.then_some(Action::Resume);
         }
         judge_rollback(cx, own, (&url, other)).or_else(|| match verdict {
-            Verdict::Removed => retires(cx, own).then_some(Action::Retire(cluster.id)),
+            JoinVerdict::Removed => retires(cx, own).then_some(Action::Retire(cluster.id)),
             _ => Some(Action::Learn(other.applied, cluster.members)),
         })
     }

@@ -22,7 +22,7 @@ fn added(cluster_id: u64, ids: &[u64]) -> JoinResponse {
             members,
             is_initial: false,
         },
-        Verdict::Added,
+        JoinVerdict::Added,
     )
 }
 
@@ -78,7 +78,7 @@ fn may_add(standing: &Standing) -> (String, Answer) {
         is_initial: false,
     };
     let answer = Answer {
-        response: JoinResponse::Member(cluster, Verdict::MayAdd),
+        response: JoinResponse::Member(cluster, JoinVerdict::MayAdd),
         details: details(standing),
     };
     (standing.member.peer_urls[0].clone(), answer)

@@ -84,7 +84,7 @@ pub enum JoinResponse {
     /// The receiver, which has this name, has data that it cannot use.
     HasOldData(String),
     /// The receiver is a member.
-    Member(ClusterDescription, Verdict),
+    Member(ClusterDescription, JoinVerdict),
 }
 
 /// A cluster as one of its members knows it.
@@ -100,7 +100,7 @@ pub struct ClusterDescription {
 
 /// What a member says about the id in a request. The order is that of precedence.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum Verdict {
+pub enum JoinVerdict {
     /// Its removal is committed.
     Removed,
     /// Its addition is committed.

@@ -44,14 +44,15 @@ pub(super) struct Applier {
     irregular_roles: BTreeSet<String>,
 }
 
+/// Whether etcd executed the request in an entry.
 #[derive(Clone, Copy, PartialEq)]
-enum Verdict {
+enum EntryVerdict {
     Allowed,
     Rejected,
     Unsure(Doubt),
 }
 
-impl Verdict {
+impl EntryVerdict {
     /// The verdict if a request passes the strictest check or not, and the most lenient one or not.
     fn between(passes_strict: bool, passes_lenient: bool, doubt: Doubt) -> Self {
         match (passes_strict, passes_lenient) {
@@ -126,12 +127,14 @@ impl Applier {
             .judge_alarms(request)
             .and(self.judge_permissions(header, request));
         let before = (self.store.revision(), self.store.leases().len());
-        if verdict != Verdict::Rejected {
+        if verdict != EntryVerdict::Rejected {
             self.execute(request)?;
         }
         let after = (self.store.revision(), self.store.leases().len());
         match verdict {
-            Verdict::Unsure(doubt) if after != before || matches!(request, Request::Compact(_)) => {
+            EntryVerdict::Unsure(doubt)
+                if after != before || matches!(request, Request::Compact(_)) =>
+            {
                 Err(doubt)
             }
             _ => Ok(after.0 != before.0),
@@ -166,7 +169,7 @@ impl Applier {
         Ok(())
     }
 
-    fn judge_alarms(&self, request: &Request) -> Verdict {
+    fn judge_alarms(&self, request: &Request) -> EntryVerdict {
         let [is_corrupt, is_full] =
             [AlarmType::Corrupt, AlarmType::Nospace].map(|it| self.has_alarm(it));
         let adds = |request: &Request| {
@@ -175,24 +178,26 @@ impl Applier {
             adds
         };
         match request {
-            Request::Alarm(_) | Request::Auth(_) | Request::LeaseRemaining(_) => Verdict::Allowed,
-            _ if !(is_corrupt || is_full && adds(request)) => Verdict::Allowed,
+            Request::Alarm(_) | Request::Auth(_) | Request::LeaseRemaining(_) => {
+                EntryVerdict::Allowed
+            }
+            _ if !(is_corrupt || is_full && adds(request)) => EntryVerdict::Allowed,
             _ if self.release == Release::V3_5
                 && (self.had_both_alarms || is_corrupt && is_full) =>
             {
-                Verdict::Unsure(DEPENDS_ON_RELEASE)
+                EntryVerdict::Unsure(DEPENDS_ON_RELEASE)
             }
             // Up to 3.7.0 at least, a put in a nested transaction costs no space.
             Request::Txn(txn) if !is_corrupt && !adds(&Request::Txn(without_nested(txn))) => {
-                Verdict::Unsure(DEPENDS_ON_RELEASE)
+                EntryVerdict::Unsure(DEPENDS_ON_RELEASE)
             }
-            _ => Verdict::Rejected,
+            _ => EntryVerdict::Rejected,
         }
     }
 
-    fn judge_permissions(&self, header: &Header, request: &Request) -> Verdict {
+    fn judge_permissions(&self, header: &Header, request: &Request) -> EntryVerdict {
         if !self.auth.is_enabled() {
-            return Verdict::Allowed;
+            return EntryVerdict::Allowed;
         }
         let caller = Caller::User((*header.user).into(), Credential::Certificate);
         let leases = self.store.leases();
@@ -205,23 +210,23 @@ impl Applier {
         let is_irregular = !is_root && roles.iter().any(|it| self.irregular_roles.contains(it));
         // Only `Execute` denies the inverted ranges on which etcd's verdict depends on the shape of a tree.
         let for_keys = |request: &Request| match is_current {
-            true if is_irregular => Verdict::Unsure(DEPENDS_ON_PERMISSIONS),
-            true => Verdict::between(
+            true if is_irregular => EntryVerdict::Unsure(DEPENDS_ON_PERMISSIONS),
+            true => EntryVerdict::between(
                 allows(Access::Execute(request)),
                 allows(Access::Apply(request)),
                 DEPENDS_ON_PERMISSIONS,
             ),
-            false => Verdict::Rejected,
+            false => EntryVerdict::Rejected,
         };
         match request {
-            Request::Auth(_) if !is_root => Verdict::Rejected,
+            Request::Auth(_) if !is_root => EntryVerdict::Rejected,
             Request::Txn(txn) if self.release < Release::V3_7 => {
                 let checked = as_first_checked(txn);
                 let is_unchecked = checked == TxnRequest::default();
                 match for_keys(request) {
-                    Verdict::Rejected => Verdict::between(
+                    EntryVerdict::Rejected => EntryVerdict::between(
                         false,
-                        is_unchecked || for_keys(&Request::Txn(checked)) != Verdict::Rejected,
+                        is_unchecked || for_keys(&Request::Txn(checked)) != EntryVerdict::Rejected,
                         DEPENDS_ON_RELEASE,
                     ),
                     verdict => verdict,
@@ -229,17 +234,17 @@ impl Applier {
             }
             Request::Put(_) | Request::DeleteRange(_) | Request::Txn(_) => for_keys(request),
             Request::LeaseRevoke(it) if leases.get(it.id).is_none_or(|it| it.keys.is_empty()) => {
-                Verdict::Allowed
+                EntryVerdict::Allowed
             }
             // 3.5.0 also rejects root if its token is of an earlier auth revision.
-            Request::LeaseRevoke(_) if is_root => Verdict::between(
+            Request::LeaseRevoke(_) if is_root => EntryVerdict::between(
                 is_current || self.release > Release::V3_5,
                 true,
                 DEPENDS_ON_RELEASE,
             ),
             Request::LeaseRevoke(_) => for_keys(request),
             // etcd checks the others before it proposes them.
-            _ => Verdict::Allowed,
+            _ => EntryVerdict::Allowed,
         }
     }
 

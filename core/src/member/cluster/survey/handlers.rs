@@ -125,9 +125,9 @@ impl Member {
     pub(in crate::member) fn refuses(&mut self, leader: (u64, Vote), call: u64) -> bool {
         let survey = &mut self.cluster.survey;
         match survey.refusals.handle_message(leader, survey.round) {
-            refusals::Verdict::Accept => return false,
-            refusals::Verdict::Stop(last) => self.stop(last),
-            refusals::Verdict::Refuse => {
+            refusals::MessageVerdict::Accept => return false,
+            refusals::MessageVerdict::Stop(last) => self.stop(last),
+            refusals::MessageVerdict::Refuse => {
                 let reply = Reply::Failed("the leader lacks entries of this member".into());
                 self.cx.outbox.borrow_mut().reply(leader.0, call, reply);
             }

@@ -26,7 +26,7 @@ struct Refusal {
 }
 
 /// What becomes of a leader's message.
-pub(super) enum Verdict {
+pub(super) enum MessageVerdict {
     Accept,
     Refuse,
     Stop(Stop),
@@ -44,14 +44,18 @@ impl Refusals {
     }
 
     /// Judges a message. Even heartbeats are refused, so that this member can elect another leader.
-    pub(super) fn handle_message(&mut self, (leader, vote): (u64, Vote), round: u64) -> Verdict {
+    pub(super) fn handle_message(
+        &mut self,
+        (leader, vote): (u64, Vote),
+        round: u64,
+    ) -> MessageVerdict {
         match self.0.get_mut(&leader).filter(|it| it.vote == vote) {
-            None => Verdict::Accept,
+            None => MessageVerdict::Accept,
             Some(refusal) if !refusal.is_confirmed => {
                 refusal.round = round;
-                Verdict::Refuse
+                MessageVerdict::Refuse
             }
-            Some(_) => Verdict::Stop(self.0.remove(&leader).expect("it was found").last),
+            Some(_) => MessageVerdict::Stop(self.0.remove(&leader).expect("it was found").last),
         }
     }
 

@@ -15,7 +15,7 @@ use crate::snapshot::keys::KeyFlags;
 ///
 /// This needs free space in TMPDIR equal to the size of the file, or twice its unpacked size.
 #[derive(clap::Args)]
-pub(super) struct Status {
+pub(super) struct SnapshotStatus {
     /// A snapshot, or member/snap/db of a stopped etcd
     file: PathBuf,
     /// The output format. json includes the fields that etcdutl prints
@@ -25,7 +25,7 @@ pub(super) struct Status {
     keys: KeyFlags,
 }
 
-impl Status {
+impl SnapshotStatus {
     pub(super) fn run(self) -> Result<()> {
         let file = SnapshotFile::open(&self.file, &env::temp_dir(), &self.keys.load()?)?;
         let options = Options {
