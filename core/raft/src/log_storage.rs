@@ -88,24 +88,21 @@ impl LogStorage {
 
     /// Whether the entry at this position is in memory.
     pub fn contains(&self, id: LogId) -> bool {
-        let log = self.log.borrow();
-        let mut at = log.range(id.index(), id.index() + 1);
-        at.next().is_some_and(|stored| stored.entry.log_id() == id)
+        self.log.borrow().entry_with(id).is_some()
     }
 
     /// Whether the entry at this position is in memory, and its fsync has yet to complete.
     pub(crate) fn is_unsynced(&self, id: LogId) -> bool {
         let (log, outbox) = (self.log.borrow(), self.outbox.borrow());
-        let mut at = log.range(id.index(), id.index().saturating_add(1));
-        at.any(|it| it.entry.log_id() == id && !outbox.is_confirmed(it.ticket))
+        log.entry_with(id)
+            .is_some_and(|it| !outbox.is_confirmed(it.ticket))
     }
 
     /// Whether this process has appended the entry at this position as the leader with the id `own`, and still has that vote.
     pub(super) fn has_led(&self, own: u64, id: LogId) -> bool {
         let log = self.log.borrow();
-        let mut at = log.range(id.index(), id.index().saturating_add(1));
         log.vote == Some(Vote::new_committed(id.committed_leader_id().term, own))
-            && at.any(|it| it.entry.log_id() == id && it.ticket != 0)
+            && log.entry_with(id).is_some_and(|it| it.ticket != 0)
     }
 
     /// The log id at `index`, if that entry is in memory or was the last one purged.
@@ -324,6 +321,12 @@ impl Log {
             entries.push(stored.entry.clone());
         }
         entries
+    }
+
+    /// The entry in memory that has the index and the term of `id`.
+    fn entry_with(&self, id: LogId) -> Option<&StoredEntry> {
+        let mut at = self.range(id.index(), id.index().saturating_add(1));
+        at.next().filter(|stored| stored.entry.log_id() == id)
     }
 
     /// The entries in memory with indexes in `[start, end)`.

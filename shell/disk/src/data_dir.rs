@@ -294,7 +294,7 @@ impl DataDir {
             path.join(if is_inner { "../LOCK" } else { "LOCK" }),
             Self::member_folder(path)?.join("snap"),
         ];
-        let is_held = |it: File| matches!(it.try_lock_shared(), Err(fs::TryLockError::WouldBlock));
+        let is_held = |it: File| directories::is_lock_held(&it.try_lock_shared());
         Ok((owner?, locks.iter().flat_map(File::open).any(is_held)))
     }
 

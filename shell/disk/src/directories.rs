@@ -34,6 +34,12 @@ pub(crate) fn lock(file: &Path) -> io::Result<Option<File>> {
     }
 }
 
+/// Whether an attempt to lock a file failed because another process holds the lock. Any other error does not count, because
+/// some file systems cannot lock a directory, and some network file systems cannot lock at all.
+pub fn is_lock_held(attempt: &Result<(), TryLockError>) -> bool {
+    matches!(attempt, Err(TryLockError::WouldBlock))
+}
+
 /// Makes the entries of a directory and of its ancestors durable, because they may all have just been created. It stops
 /// at the root of the file system. Directories that this user cannot read are skipped, as nothing was created in them.
 pub fn sync_names_to<F: Files>(files: &F, dir: &Path) -> io::Result<()> {

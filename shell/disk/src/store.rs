@@ -4,6 +4,7 @@
 //! moment that its manifest is renamed. A crash or an error before that leaves only files that nothing refers to.
 
 mod directory;
+mod index_writer;
 mod load;
 mod scrub;
 mod staging;
@@ -12,14 +13,14 @@ mod value_writer;
 use std::sync::{Arc, Weak};
 
 use metastore_core::config::ValueConfig;
-use metastore_core::mvcc::values::file_set::{FileId, IndexFile};
 use metastore_core::mvcc::{Damage, FileSet, View};
 use metastore_core::state::checkpoint::Checkpoint;
 use metastore_core::storage::checkpoint::Encoder;
 use metastore_core::storage::checkpoint::manifest::Manifest;
 use metastore_core::storage::plan::Plan;
 
-use self::directory::{Directory, INDEX};
+use self::directory::Directory;
+use self::index_writer::IndexWriter;
 pub use self::scrub::Scrub;
 use self::staging::Staged;
 use self::value_writer::ValueWriter;
@@ -197,27 +198,17 @@ impl<F: Files> StoreFiles<F> {
         }
         let mut frames =
             Encoder::index(view.clone(), last.map(|it| it.revision), plan.inline_bytes);
-        let (mut file, mut checksum) = (self.dir.create(INDEX, pace)?, 0);
+        let mut file = IndexWriter::create(&mut self.dir, pace)?;
         while let Some(frame) = frames.next() {
             file.append(&frame)?;
-            checksum = crc32c::crc32c_append(checksum, &frame);
             let mut new = frames.take_left_out();
             new.retain(|it| writer.set.table.get(it.position()).is_none());
             new.retain(|it| it.mod_revision() >= compact_revision || view.own_copy(it).is_some());
             writer.write(&mut self.dir, &new)?;
         }
-        let (file, bytes) = file.finish()?;
-        let id = FileId {
-            number: file.number,
-            bytes,
-            checksum,
-        };
-        writer.set.index_files.push(IndexFile {
-            id,
-            file,
-            revision,
-            compact_revision,
-        });
+        let index = file.finish(revision, compact_revision)?;
+        let bytes = index.id.bytes;
+        writer.set.index_files.push(index);
         Ok(bytes)
     }
 }

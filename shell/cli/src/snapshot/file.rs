@@ -1,12 +1,13 @@
 //! Opens a snapshot file, or etcd's `member/snap/db`, for reading.
 
-use std::fs::{File, TryLockError};
+use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
 use metastore_core::etcd_snapshot::ReadAt;
+use metastore_disk::directories::is_lock_held;
 use metastore_server::tooling::{HASH_BYTES, snapshot_stream::HashCheck};
 
 use super::compression;
@@ -39,7 +40,7 @@ impl SnapshotFile {
         );
         let file = File::open(path).with_context(cannot_open)?;
         ensure!(
-            !matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock)),
+            !is_lock_held(&file.try_lock_shared()),
             "{name} is in use; stop its etcd, or take a snapshot with `metastore snapshot save`"
         );
         let file = keys.authenticate(file, path, folder);

@@ -19,6 +19,7 @@ use super::{
     DataDir, LAYOUT_VERSION, MEMBER_DIR, MemberIdentity, SNAP_DIR, WAL_DIR, read_identity,
 };
 use crate::checkpoint_file::Checkpoints;
+use crate::directories::is_lock_held;
 use crate::files::{Files, PinnedPath, RealFiles, write_atomically};
 use crate::wal_file::{Wal, WalOptions};
 
@@ -140,7 +141,7 @@ impl EtcdDir {
         let open = |name| {
             let path = snap.join(name);
             let file = File::open(&path)?;
-            match file.try_lock_shared().is_err_and(is_held) {
+            match is_lock_held(&file.try_lock_shared()) {
                 true => Err(io::Error::other(
                     "etcd is still running on it; stop etcd first",
                 )),
@@ -356,11 +357,6 @@ impl EtcdDir {
     fn plan(&self) -> io::Result<Plan> {
         Ok(serde_json::from_slice(&fs::read(self.plan_path())?)?)
     }
-}
-
-/// Some network file systems cannot lock at all.
-fn is_held(error: fs::TryLockError) -> bool {
-    matches!(error, fs::TryLockError::WouldBlock)
 }
 
 /// etcd names a segment `SEQUENCE-INDEX.wal`. Ours have only one number.

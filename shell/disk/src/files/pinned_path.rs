@@ -12,6 +12,8 @@ use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
 
+use crate::directories::is_lock_held;
+
 static PINS: Mutex<Vec<Weak<PinnedPath>>> = Mutex::new(Vec::new());
 
 /// A directory or a lock file that a path must keep leading to, until this is dropped.
@@ -48,7 +50,7 @@ impl PinnedPath {
     /// Takes its lock, and returns `false` if another process has it. Some file systems cannot lock a directory, which counts
     /// as a success.
     pub(crate) fn try_lock(&self) -> bool {
-        !matches!(self.file.try_lock(), Err(fs::TryLockError::WouldBlock))
+        !is_lock_held(&self.file.try_lock())
     }
 
     /// Fails with `NotFound` if the path now leads to another directory, or to none.

@@ -3,12 +3,11 @@
 use std::sync::Arc;
 
 use metastore_core::mvcc::FileSet;
-use metastore_core::mvcc::values::file_set::{FileId, IndexFile};
 use metastore_core::raft::disk_op::{DiskReply, Stage, StagedCheckpoint};
 use metastore_core::storage::checkpoint::manifest::Manifest;
 
 use super::StoreFiles;
-use super::directory::{INDEX, NewFile};
+use super::index_writer::IndexWriter;
 use super::value_writer::ValueWriter;
 use crate::checkpoint_file::{CheckpointError, Pace};
 use crate::files::Files;
@@ -16,8 +15,7 @@ use crate::files::Files;
 /// The unfinished files of a snapshot.
 pub(super) struct Staged<F: Files> {
     values: ValueWriter<F>,
-    /// The index file and its checksum so far.
-    index: Option<(NewFile<F>, u32)>,
+    index: Option<IndexWriter<F>>,
 }
 
 impl<F: Files> StoreFiles<F> {
@@ -51,12 +49,11 @@ impl<F: Files> StoreFiles<F> {
     ) -> Result<Staged<F>, CheckpointError> {
         staged.values.write(&mut self.dir, &stage.records)?;
         if !stage.index.is_empty() {
-            let (file, checksum) = match &mut staged.index {
+            let index = match &mut staged.index {
                 Some(index) => index,
-                none => none.insert((self.dir.create(INDEX, Pace::Slices)?, 0)),
+                none => none.insert(IndexWriter::create(&mut self.dir, Pace::Slices)?),
             };
-            file.append(&stage.index)?;
-            *checksum = crc32c::crc32c_append(*checksum, &stage.index);
+            index.append(&stage.index)?;
         }
         Ok(staged)
     }
@@ -70,20 +67,9 @@ impl<F: Files> StoreFiles<F> {
         let Some(checkpoint) = checkpoint else {
             return Ok(set.into());
         };
-        let (file, checksum) = staged.index.expect("a checkpoint comes with its index");
-        let (file, bytes) = file.finish()?;
-        let id = FileId {
-            number: file.number,
-            bytes,
-            checksum,
-        };
+        let index = staged.index.expect("a checkpoint comes with its index");
         // No view gets this set, and a manifest does not have the revisions.
-        set.index_files.push(IndexFile {
-            id,
-            file,
-            revision: 0,
-            compact_revision: 0,
-        });
+        set.index_files.push(index.finish(0, 0)?);
         set.inline_bytes = checkpoint.inline_bytes;
         self.sync_names()?;
         let (manifest, set) = (
