@@ -7,7 +7,7 @@ pub(crate) mod json_error;
 mod json_input;
 pub(crate) mod json_method;
 mod json_output;
-mod probes;
+pub(crate) mod probes;
 mod scrape;
 mod websocket;
 

@@ -520,10 +520,6 @@ fn load_keys(config: &Config) -> anyhow::Result<(Authenticator, Option<Tls>, Dia
     Ok((
         Authenticator::new(&config.auth)?,
         Tls::start(config, Side::Client)?,
-        Dialer {
-            tls: Tls::start(config, Side::Peer)?,
-            local_address: config.peer_local_address,
-            checks_names: false,
-        },
+        Dialer::new(config)?,
     ))
 }

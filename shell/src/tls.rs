@@ -230,17 +230,16 @@ pub fn client_config(
         .client)
 }
 
-/// Like [`client_config`], for a client without a certificate. `ca_setting` names the CA file in errors.
-pub(crate) fn client_config_for(
-    settings: TlsConfig,
-    ca_setting: &str,
-) -> Result<Arc<rustls::ClientConfig>> {
+/// Like [`client_config`], for an HTTP/1.1 client without a certificate. `ca_setting` names the CA file in errors.
+pub fn http1_client_config(settings: TlsConfig, ca_setting: &str) -> Result<rustls::ClientConfig> {
     let flags = DialFlags {
         ca: ca_setting.to_owned(),
         ..DialFlags::of(Side::Client)
     };
     let mut files = Files::load(Side::Client, flags, settings, protocol::Protocol::default())?;
-    Ok(files.reload().client)
+    let mut config = Arc::unwrap_or_clone(files.reload().client);
+    config.alpn_protocols = vec![b"http/1.1".to_vec()];
+    Ok(config)
 }
 
 /// The thread ends with the process.

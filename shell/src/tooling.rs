@@ -9,11 +9,12 @@ pub use crate::cluster::ids::{ClusterIds, initial_ids};
 pub use crate::cluster::peer_urls::check_advertised;
 pub use crate::http::console::page as console_page;
 pub use crate::http::json_method::JsonMethod;
+pub use crate::http::probes::{PROBE_KEY, probe_read};
 pub use crate::memory::index_bytes_max;
 pub use crate::peers::convert::ConversionPeers;
 pub use crate::peers::local_task::block_on;
 pub use crate::snapshot::{HASH_BYTES, stream as snapshot_stream};
-pub use crate::tls::client_config;
+pub use crate::tls::{client_config, http1_client_config};
 
 use crate::config::Config;
 use crate::transport::listeners::{self, ListenError};

@@ -1,7 +1,6 @@
 //! Connects to an S3 bucket as the `AWS_*` variables describe, and uploads files to it.
 
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::time::Duration;
 use std::{fs, io};
 
@@ -90,8 +89,7 @@ impl Connector {
             auto_tls: is_unverified,
             ..TlsConfig::default()
         };
-        let mut tls = Arc::unwrap_or_clone(tls::client_config_for(settings, CA_BUNDLE)?);
-        tls.alpn_protocols = vec![b"http/1.1".to_vec()];
+        let tls = tls::http1_client_config(settings, CA_BUNDLE)?;
         // It is shorter for the metadata service, which most machines lack.
         let connect_timeout = option(ClientConfigKey::ConnectTimeout)
             .and_then(|it| config::duration::parse_nanoseconds(&it).ok());

@@ -171,16 +171,23 @@ async fn read_a_key(context: &Context, serializable: bool) -> Result<(), String>
     read_view(context)
 }
 
-fn read_view(context: &Context) -> Result<(), String> {
-    let request = RangeRequest {
-        key: b"health".to_vec(),
+/// The key of [`probe_read`].
+pub const PROBE_KEY: &[u8] = b"health";
+
+/// The read with which the probes and the commands test whether a member serves. It returns no data.
+pub fn probe_read() -> RangeRequest {
+    RangeRequest {
+        key: PROBE_KEY.into(),
         count_only: true,
         ..RangeRequest::default()
-    };
+    }
+}
+
+fn read_view(context: &Context) -> Result<(), String> {
     context
         .published()
         .view
-        .range(&request)
+        .range(&probe_read())
         .map(drop)
         .map_err(|error| error.to_string())
 }

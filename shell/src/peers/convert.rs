@@ -23,8 +23,7 @@ use tonic::{Code, Status};
 
 use super::discovery::LIST_MEMBERS;
 use super::{Dialer, join, unary};
-use crate::config::{Config, Side, Url};
-use crate::tls::Tls;
+use crate::config::{Config, Url};
 use crate::transport::listeners;
 
 const PATH: &str = "/metastore.peer.v1.Peer/Convert";
@@ -55,11 +54,7 @@ impl ConversionPeers {
         let mut secret = [0; 32];
         aws_lc_rs::rand::fill(&mut secret)
             .map_err(|_| anyhow!("the system has no random numbers"))?;
-        let dialer = Dialer {
-            tls: Tls::start(config, Side::Peer)?,
-            local_address: config.peer_local_address,
-            checks_names: false,
-        };
+        let dialer = Dialer::new(config)?;
         let peers = Rc::new(Self {
             offer: offer.into(),
             checkpoint,

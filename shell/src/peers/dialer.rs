@@ -16,7 +16,7 @@ use tokio::net::{TcpSocket, TcpStream, UnixStream};
 use tokio_util::either::Either;
 
 use super::dns;
-use crate::config::{Endpoint, Url};
+use crate::config::{Config, Endpoint, Side, Url};
 use crate::tls::{self, Tls};
 use crate::transport::panic_hook;
 use crate::transport::socket::{self, MaybeTlsStream, Stream};
@@ -54,6 +54,15 @@ pub(super) struct PeerStream {
 pub(super) struct Alert(Arc<OnceLock<String>>);
 
 impl Dialer {
+    /// Loads the TLS files for peers, and fails if a listener needs one that cannot be used.
+    pub(crate) fn new(config: &Config) -> Result<Self> {
+        Ok(Self {
+            tls: Tls::start(config, Side::Peer)?,
+            local_address: config.peer_local_address,
+            checks_names: false,
+        })
+    }
+
     pub(super) async fn connect(&self, url: &Url) -> io::Result<Stream> {
         self.connect_at(url, url.socket_address()).await
     }

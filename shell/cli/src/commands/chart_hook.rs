@@ -15,10 +15,9 @@ use anyhow::{Context, Result, anyhow, bail, ensure};
 use futures_util::future::join_all;
 use metastore_client::{CallError, Client, RETRY_PAUSE};
 use metastore_core::api::join::MemberList;
-use metastore_proto::etcdserverpb::RangeRequest;
 use metastore_proto::metastorepb::drain_request::Action;
 use metastore_proto::metastorepb::{DrainRequest, MemberStatus, OverviewRequest, OverviewResponse};
-use metastore_server::tooling::is_working_voter;
+use metastore_server::tooling::{is_working_voter, probe_read};
 use tokio::time::{Instant, sleep, timeout};
 
 use self::kubernetes::Release;
@@ -213,11 +212,7 @@ async fn retry<T>(limit: Duration, attempt: impl AsyncFn() -> Result<T>) -> Resu
 
 /// The cluster as the first member sees it that has just served a linearizable read. Another one may lack the newest members.
 async fn overview(clients: &[Rc<Client>]) -> Result<OverviewResponse> {
-    let read = RangeRequest {
-        key: b"health".into(),
-        count_only: true,
-        ..RangeRequest::default()
-    };
+    let read = probe_read();
     let asked = clients.iter().map(|client| {
         Box::pin(async {
             client.call_within(CALL_TIMEOUT, &read).await?;

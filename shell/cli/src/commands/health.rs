@@ -6,8 +6,8 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use futures_util::future::join_all;
 use indicatif::BinaryBytes;
-use metastore_proto::etcdserverpb::RangeRequest;
 use metastore_proto::metastorepb::{MemberStatus, OverviewRequest, OverviewResponse, Problem};
+use metastore_server::tooling::probe_read;
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
@@ -57,11 +57,7 @@ impl Health {
 
     async fn ask(&self, endpoint: &str) -> Result<OverviewResponse> {
         let client = self.cluster.credentials.client(endpoint)?;
-        let read = RangeRequest {
-            key: b"health".into(),
-            count_only: true,
-            ..RangeRequest::default()
-        };
+        let read = probe_read();
         let (overview, read) = tokio::join!(
             timeout(self.timeout, client.call_once(&OverviewRequest {})),
             client.call_within(self.timeout, &read)

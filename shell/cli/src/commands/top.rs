@@ -12,9 +12,10 @@ use std::time::Duration;
 use anyhow::{Context, Result, anyhow};
 use console::Term;
 use metastore_client::Client;
-use metastore_proto::etcdserverpb::{RangeRequest, StatusRequest};
+use metastore_proto::etcdserverpb::StatusRequest;
 use metastore_proto::metastorepb::list_accesses_request::Kind;
 use metastore_proto::metastorepb::{ListAccessesRequest, ListWatchersRequest, OverviewRequest};
+use metastore_server::tooling::probe_read;
 use tokio::time::{Instant, sleep, timeout};
 
 use self::metrics::Metrics;
@@ -102,11 +103,7 @@ async fn scrape(client: &Client) -> Result<Metrics> {
 }
 
 async fn ask(client: &Client) -> Answers {
-    let probe = RangeRequest {
-        key: screen::PROBE_KEY.into(),
-        count_only: true,
-        ..RangeRequest::default()
-    };
+    let probe = probe_read();
     let began = Instant::now();
     let read = client.call_within(CALL_TIMEOUT, &probe).await;
     let read_seconds = read.map(|_| began.elapsed().as_secs_f64());

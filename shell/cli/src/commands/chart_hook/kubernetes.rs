@@ -2,13 +2,12 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::sync::Arc;
 use std::time::Duration;
 use std::{env, fs};
 
 use anyhow::{Context, Result, ensure};
 use metastore_server::config::TlsConfig;
-use metastore_server::tooling::client_config;
+use metastore_server::tooling::http1_client_config;
 use reqwest::header::CONTENT_TYPE;
 use reqwest::{Client, RequestBuilder, StatusCode};
 use serde_json::{Value, json};
@@ -51,9 +50,7 @@ impl Release {
             trusted_ca_file: Some(Path::new(ACCOUNT).join("ca.crt")),
             ..TlsConfig::default()
         };
-        let mut tls =
-            Arc::unwrap_or_clone(client_config(settings, None, "the service account's ")?);
-        tls.alpn_protocols = vec![b"http/1.1".to_vec()];
+        let tls = http1_client_config(settings, "the service account's cacert")?;
         let client = Client::builder().tls_backend_preconfigured(tls).no_proxy();
         Ok(Self {
             client: client.timeout(REQUEST_TIMEOUT).build()?,

@@ -9,6 +9,7 @@ use metastore_core::state::quota::reported_prefix;
 use metastore_proto::etcdserverpb::StatusResponse;
 use metastore_proto::metastorepb::access::Action;
 use metastore_proto::metastorepb::{Access, Problem, Watchers};
+use metastore_server::tooling::PROBE_KEY;
 
 use super::READS_MAX;
 use super::metrics::Metrics;
@@ -23,9 +24,6 @@ const LATENCIES: [(&str, &str); 2] = [
     ("grpc_server_handling_seconds", "grpc_method"),
     ("etcd_server_request_duration_seconds", "type"),
 ];
-
-/// The key that `top` reads to measure the latency of a linearizable read.
-pub(super) const PROBE_KEY: &[u8] = b"health";
 
 const PROBLEMS_MAX: usize = 3;
 
