@@ -18,6 +18,7 @@ use crate::workloads::schedule::Until;
 
 use stream_suite::Scenario;
 
+mod calls;
 mod cgroup;
 pub(crate) mod cluster;
 mod cluster_suite;
@@ -25,6 +26,7 @@ pub(crate) mod kv_suite;
 mod light_suite;
 mod memory_suite;
 mod network_suite;
+mod sampling;
 pub(crate) mod server;
 mod storage_suite;
 mod stream_suite;

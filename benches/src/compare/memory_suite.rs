@@ -5,24 +5,23 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::time::{Duration, Instant};
 use std::{io, thread};
 
 use metastore_proto::etcdserverpb::request_op::Request as Op;
 use metastore_proto::etcdserverpb::{
-    CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest, RangeResponse, RequestOp,
-    StatusResponse, TxnRequest,
+    DeleteRangeRequest, PutRequest, RangeRequest, RangeResponse, RequestOp, TxnRequest,
 };
-use prost::Message;
 
+use super::calls::{call, compact};
 use super::cgroup::Cgroup;
 use super::cluster::{Cluster, NAMES};
+use super::sampling::sample_during;
 use super::server::ServerConfig;
 use super::{Comparison, programs};
 use crate::arguments::Compare;
 use crate::client::status::Failure;
-use crate::client::unary::{UnaryClient, call_once};
+use crate::client::unary::UnaryClient;
 use crate::measurement::{Metric, process};
 
 const VALUE_BYTES: usize = 100;
@@ -40,7 +39,12 @@ const ROWS: [(&str, Row); 7] = [
     ("fill", |it| it.fill()),
     ("list of everything", |it| it.list(0)),
     ("backup", |it| {
-        call(it.cluster.endpoints()[0], "Maintenance/Snapshot", &())
+        call(
+            it.cluster.endpoints()[0],
+            TIMEOUT,
+            "Maintenance/Snapshot",
+            &(),
+        )
     }),
     ("restart", |it| it.restart_all()),
     ("delete everything and restart", |it| {
@@ -126,32 +130,22 @@ impl Comparison {
 impl Trial<'_> {
     fn measure(&mut self, run: Row) -> io::Result<()> {
         let (pids, began) = (self.pids, Instant::now());
-        thread::scope(|scope| {
-            let (working, done) = channel::<()>();
-            let sampler = scope.spawn(move || {
-                let mut peak = 0;
-                while done.recv_timeout(Duration::from_millis(20)) == Err(RecvTimeoutError::Timeout)
-                {
-                    let pids = pids.lock().expect("no holder panics").clone();
-                    peak = pids
-                        .into_iter()
-                        .flat_map(process::usage)
-                        .fold(peak, |peak, it| it.anonymous_bytes.max(peak));
-                }
-                peak
-            });
-            let result = run(self);
-            drop(working);
-            let peak = sampler.join().expect("sampling does not panic");
-            self.metrics.extend([
-                Metric::count("peak anonymous memory", "MiB", peak >> 20),
-                Metric::milliseconds("time", began.elapsed()),
-            ]);
-            self.cluster
-                .running()
-                .try_for_each(|it| it.check_running())
-                .and(result)
-        })
+        let mut peak = 0;
+        let sample = || {
+            let pids = pids.lock().expect("no holder panics").clone();
+            for usage in pids.into_iter().flat_map(process::usage) {
+                peak = usage.anonymous_bytes.max(peak);
+            }
+        };
+        let result = sample_during(Duration::from_millis(20), sample, || run(self));
+        self.metrics.extend([
+            Metric::count("peak anonymous memory", "MiB", peak >> 20),
+            Metric::milliseconds("time", began.elapsed()),
+        ]);
+        self.cluster
+            .running()
+            .try_for_each(|it| it.check_running())
+            .and(result)
     }
 
     fn fill(&mut self) -> io::Result<()> {
@@ -171,7 +165,8 @@ impl Trial<'_> {
             range_end: vec![0],
             ..RangeRequest::default()
         };
-        let found: RangeResponse = call(self.cluster.endpoints()[member], "KV/Range", &all)?;
+        let found: RangeResponse =
+            call(self.cluster.endpoints()[member], TIMEOUT, "KV/Range", &all)?;
         let intact = found
             .kvs
             .iter()
@@ -192,7 +187,7 @@ impl Trial<'_> {
             range_end: vec![0],
             prev_kv: false,
         };
-        call(self.leader()?, "KV/DeleteRange", &all)
+        call(self.leader()?, TIMEOUT, "KV/DeleteRange", &all)
     }
 
     /// A compaction keeps the tombstones of its own revision, so it takes a put and a second one to free them.
@@ -201,16 +196,7 @@ impl Trial<'_> {
         // The first put is overwritten, and its history takes the place of as many keys.
         self.keys -= 2 * TXN_PUTS;
         for keys in [TXN_PUTS, self.keys] {
-            let status: StatusResponse = call(leader, "Maintenance/Status", &())?;
-            let revision = status.header.unwrap_or_default().revision;
-            call::<()>(
-                leader,
-                "KV/Compact",
-                &CompactionRequest {
-                    revision,
-                    physical: false,
-                },
-            )?;
+            compact(leader, TIMEOUT, false)?;
             put_all(leader, keys)?;
         }
         Ok(())
@@ -252,20 +238,6 @@ fn memory_per_key(config: &ServerConfig, keys: u64) -> io::Result<Vec<Metric>> {
         "bytes",
         bytes,
     )])
-}
-
-fn call<R: Message + Default>(
-    endpoint: SocketAddr,
-    method: &str,
-    request: &impl Message,
-) -> io::Result<R> {
-    call_once(
-        endpoint,
-        TIMEOUT,
-        &format!("/etcdserverpb.{method}"),
-        request,
-    )
-    .map_err(|failure| io::Error::other(format!("{method}: {failure}")))
 }
 
 fn put_all(endpoint: SocketAddr, keys: u64) -> io::Result<()> {

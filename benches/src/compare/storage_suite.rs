@@ -4,25 +4,22 @@
 
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
-use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::time::{Duration, Instant};
 use std::{io, thread};
 
-use metastore_proto::etcdserverpb::{
-    CompactionRequest, PutRequest, RangeRequest, RangeResponse, StatusResponse,
-};
-use prost::Message;
+use metastore_proto::etcdserverpb::{PutRequest, RangeRequest, RangeResponse};
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::{Rng, SeedableRng};
 
+use super::calls::{call, compact};
 use super::cgroup::Cgroup;
 use super::kv_suite::{KEY_BYTES, LINEARIZABLE};
+use super::sampling::sample_during;
 use super::server::{Server, ServerConfig};
 use super::{Comparison, target};
 use crate::arguments::Compare;
 use crate::client::request::{PreparedRequest, write_key};
 use crate::client::unary::UnaryClient;
-use crate::client::unary::call_once;
 use crate::measurement::{Measurement, Metric};
 use crate::workloads::driver::{self, Plan};
 use crate::workloads::kv::{KeySpace, RequestKind, Workload};
@@ -114,31 +111,24 @@ fn restart<'a>(
 
 /// Adds the highest use of memory and disk during `work`, sampled 20 times a second.
 fn with_peaks(config: &ServerConfig, server: &Server, work: impl FnOnce() -> Metrics) -> Metrics {
-    thread::scope(|scope| {
-        let (working, done) = channel::<()>();
-        let sampler = scope.spawn(move || {
-            let (mut memory, mut disk) = (0, 0);
-            while done.recv_timeout(Duration::from_millis(50)) == Err(RecvTimeoutError::Timeout) {
-                memory = server
-                    .usage()
-                    .map_or(0, |it| it.anonymous_bytes)
-                    .max(memory);
-                // A file may be deleted while the directory is read.
-                disk = config.data_bytes().unwrap_or(0).max(disk);
-            }
-            [
-                Metric::count("peak anonymous memory", "MiB", memory >> 20),
-                Metric::count("peak disk use", "MiB", disk >> 20),
-            ]
-        });
-        let mut metrics = work()?;
-        drop(working);
-        metrics.extend(sampler.join().expect("sampling does not panic"));
-        metrics
-            .iter()
-            .for_each(|it| eprintln!("{}: {:.0} {}", it.name, it.value, it.unit));
-        Ok(metrics)
-    })
+    let (mut memory, mut disk) = (0, 0);
+    let sample = || {
+        memory = server
+            .usage()
+            .map_or(0, |it| it.anonymous_bytes)
+            .max(memory);
+        // A file may be deleted while the directory is read.
+        disk = config.data_bytes().unwrap_or(0).max(disk);
+    };
+    let mut metrics = sample_during(Duration::from_millis(50), sample, work)?;
+    metrics.extend([
+        Metric::count("peak anonymous memory", "MiB", memory >> 20),
+        Metric::count("peak disk use", "MiB", disk >> 20),
+    ]);
+    metrics
+        .iter()
+        .for_each(|it| eprintln!("{}: {:.0} {}", it.name, it.value, it.unit));
+    Ok(metrics)
 }
 
 /// Each key has its own random value, so that a mix-up is noticed.
@@ -147,20 +137,6 @@ fn entry(number: u64, value_bytes: usize) -> (Vec<u8>, Vec<u8>) {
     write_key(&mut key, number);
     Xoshiro256PlusPlus::seed_from_u64(number).fill_bytes(&mut value);
     (key, value)
-}
-
-fn call<R: Message + Default>(
-    server: &Server,
-    method: &str,
-    request: &impl Message,
-) -> io::Result<R> {
-    let called = call_once(
-        server.endpoint(),
-        TIMEOUT,
-        &format!("/etcdserverpb.{method}"),
-        request,
-    );
-    called.map_err(|failure| io::Error::other(format!("{method}: {failure}")))
 }
 
 /// Single puts, because etcd keeps its last 5,000 entries in memory, however large they are.
@@ -202,7 +178,8 @@ fn read_back(server: &Server, keys: u64) -> Metrics {
     for first in (0..keys).step_by(BATCH_KEYS) {
         let [key, range_end] = [first, first + BATCH_KEYS as u64].map(|it| entry(it, 0).0);
         let found: RangeResponse = call(
-            server,
+            server.endpoint(),
+            TIMEOUT,
             "KV/Range",
             &RangeRequest {
                 key,
@@ -264,18 +241,6 @@ fn succeeded(measurement: Measurement) -> io::Result<Measurement> {
     }
 }
 
-fn compact(server: &Server, physical: bool) -> io::Result<()> {
-    let revision = call::<StatusResponse>(server, "Maintenance/Status", &())?
-        .header
-        .unwrap_or_default()
-        .revision;
-    call(
-        server,
-        "KV/Compact",
-        &CompactionRequest { revision, physical },
-    )
-}
-
 fn update(server: &Server, keys: u64, directory: &Path) -> Metrics {
     let (before, mut elapsed) = (device_bytes(directory), Duration::ZERO);
     for round in 0..COMPACTIONS {
@@ -287,7 +252,7 @@ fn update(server: &Server, keys: u64, directory: &Path) -> Metrics {
             None,
         )?
         .elapsed;
-        compact(server, true)?;
+        compact(server.endpoint(), TIMEOUT, true)?;
     }
     // The last compaction's garbage belongs to the cost of the updates.
     let mut after = device_bytes(directory);
@@ -349,7 +314,7 @@ fn reads(server: &Server, keys: u64, duration: Duration) -> Metrics {
         Until::Total(keys / 2),
         None,
     )?;
-    compact(server, false)?;
+    compact(server.endpoint(), TIMEOUT, false)?;
     let (beside, cold) = thread::scope(|scope| {
         let cold = scope.spawn(|| run(server, GET, (keys, 99), until, Some(2000.0)));
         (p99(), cold.join().expect("the load does not panic"))
