@@ -9,28 +9,9 @@ use std::{
 
 use metastore_test_support::etcd_programs::{clean_command, etcd};
 use metastore_test_support::server_process::{
-    ProcessOutput, ServerProcess, program_under_test, run_to_exit,
+    ProcessOutput, ServerProcess, contents, program_under_test, run_to_exit,
 };
 use tempfile::TempDir;
-
-/// All paths below a folder, with the content of each file.
-fn contents(folder: &Path) -> Vec<(PathBuf, Vec<u8>)> {
-    let mut found = Vec::new();
-    let mut folders = vec![folder.to_owned()];
-    while let Some(folder) = folders.pop() {
-        for entry in fs::read_dir(&folder).expect("a folder") {
-            let path = entry.expect("an entry").path();
-            if path.is_dir() {
-                found.push((path.clone(), Vec::new()));
-                folders.push(path);
-            } else {
-                found.push((path.clone(), fs::read(&path).expect("a file")));
-            }
-        }
-    }
-    found.sort();
-    found
-}
 
 /// The only line on stderr that is not a log line.
 fn error_line(output: &ProcessOutput) -> &str {

@@ -405,6 +405,25 @@ pub fn copy_directory(from: &Path, to: &Path) {
     assert!(copied.status.success(), "{copied:?}");
 }
 
+/// All paths below a folder in order, with the content of each file. That of a folder is empty.
+pub fn contents(folder: &Path) -> Vec<(PathBuf, Vec<u8>)> {
+    let mut found = Vec::new();
+    let mut folders = vec![folder.to_owned()];
+    while let Some(folder) = folders.pop() {
+        for entry in fs::read_dir(&folder).expect("a folder") {
+            let path = entry.expect("an entry").path();
+            if path.is_dir() {
+                found.push((path.clone(), Vec::new()));
+                folders.push(path);
+            } else {
+                found.push((path.clone(), fs::read(&path).expect("a file")));
+            }
+        }
+    }
+    found.sort();
+    found
+}
+
 /// Runs a command until it exits by itself.
 pub fn run_to_exit(command: &mut Command) -> ProcessOutput {
     command

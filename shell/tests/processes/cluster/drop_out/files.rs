@@ -1,11 +1,10 @@
 //! Files that are deleted, moved or emptied under a running member.
 
-use std::collections::BTreeMap;
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use metastore_test_support::json_client::bytes;
-use metastore_test_support::server_process::copy_directory;
+use metastore_test_support::server_process::{contents, copy_directory};
 
 use super::*;
 use crate::cluster::managed::{has_voters, managed};
@@ -78,16 +77,6 @@ async fn a_member_notices_each_file_that_is_moved_and_goes_on_when_it_is_back() 
     }
 }
 
-/// Every file below `dir`, with its contents.
-fn tree(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
-    let paths = fs::read_dir(dir).unwrap().map(|it| it.unwrap().path());
-    let files = paths.flat_map(|path| match path.is_dir() {
-        true => tree(&path),
-        false => BTreeMap::from([(path.clone(), fs::read(path).unwrap())]),
-    });
-    files.collect()
-}
-
 #[tokio::test]
 async fn a_copy_in_the_place_of_a_directory_is_left_alone_and_the_original_stays_whole() {
     for name in ["", "member", "member/snap", "member/wal"] {
@@ -97,7 +86,7 @@ async fn a_copy_in_the_place_of_a_directory_is_left_alone_and_the_original_stays
         server.kill();
         copy_directory(&place, &copy);
         server.start();
-        let before = tree(&copy);
+        let before = contents(&copy);
         fs::rename(&place, &original).unwrap();
         fs::rename(&copy, &place).unwrap();
         // Until the member notices, these need new segments. The defragmentation needs a checkpoint.
@@ -109,7 +98,10 @@ async fn a_copy_in_the_place_of_a_directory_is_left_alone_and_the_original_stays
         let _ = client.call("Defragment", json!({})).await;
         reports(&server, "another directory has its place").await;
         fs::rename(&place, &copy).unwrap();
-        assert!(tree(&copy) == before, "the copy of {name:?} has changed");
+        assert!(
+            contents(&copy) == before,
+            "the copy of {name:?} has changed"
+        );
         fs::rename(&original, &place).unwrap();
         recovers(&server).await;
         server.kill();
@@ -129,13 +121,13 @@ async fn a_separate_wal_directory_that_is_emptied_and_filled_again_is_left_alone
         fs::metadata(wal.path().join("spare.tmp")).map_err(|it| it.to_string())
     })
     .await;
-    let copy = tree(wal.path());
+    let copy = contents(wal.path());
     for (path, bytes) in copy.iter().rev() {
         fs::remove_file(path).unwrap();
         fs::write(path, bytes).unwrap();
     }
     let _ = put_large(&server, 0..5).await;
-    assert!(tree(wal.path()) == copy);
+    assert!(contents(wal.path()) == copy);
     reports(&server, "were deleted or moved").await;
 }
 
