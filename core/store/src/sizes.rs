@@ -109,12 +109,12 @@ impl Size {
     }
 
     /// Returns the lowered size, or `usual` if the size was not lowered.
-    pub(crate) fn or(self, usual: usize) -> usize {
+    pub fn or(self, usual: usize) -> usize {
         LOWERED.with(|all| all[self as usize].get()).min(usual)
     }
 
     /// Increments this size's counter if `is_reached`, and returns `is_reached`.
-    pub(crate) fn counted(self, is_reached: bool) -> bool {
+    pub fn counted(self, is_reached: bool) -> bool {
         if is_reached {
             REACHED.with(|all| all[self as usize].update(|times| times + 1));
         }
