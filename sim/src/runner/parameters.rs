@@ -29,7 +29,7 @@ macro_rules! number {
 }
 
 /// All parameters. Those whose reduction simplifies a run most come first.
-pub(crate) const ALL: [Parameter; 61] = [
+pub(crate) const ALL: [Parameter; 60] = [
     Parameter {
         name: "fault_phase",
         min: Some(500),
