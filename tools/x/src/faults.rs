@@ -1,14 +1,11 @@
 //! The verbs that run real processes with the programs of `tools/faults`.
 
-use crate::command::{Child, Failure, Outcome, at_root};
+use crate::command::{Child, Failure, Outcome};
 use crate::mutants::{build_server, take_number};
 use crate::tools;
 use crate::verbs::{build_release, cargo_test, misuse, words};
 
-const ROBUSTNESS: &str = "--test robustness -- --nocapture";
-
-/// The commit of release 0.2.0, from which the rolling upgrade starts.
-const OLDEST_RELEASE: &str = "433b0ef2";
+const ROBUSTNESS: &str = "--test faults -- --ignored --nocapture robustness::";
 
 /// The patches of `sim/mutants` that etcd's validators must find: a stale read, a lost write, lost events, a wrong
 /// previous value, and events from before a watcher's start.
@@ -21,23 +18,22 @@ const MUTANTS: [&str; 5] = [
 ];
 
 pub(crate) fn robustness(arguments: &[String]) -> Outcome {
-    if arguments == ["--quick"] {
-        build("judge")?;
-        // These runs have each kind of traffic, and need no build of the oldest release.
-        return tests(ROBUSTNESS, &words("--seed 1 --runs 5"))?.run();
-    }
-    let is_proof = arguments == ["--mutants"];
-    let test = || tests(ROBUSTNESS, if is_proof { &[] } else { arguments });
-    test()?;
+    let arguments = match arguments {
+        // These runs have each kind of traffic.
+        [flag] if flag == "--quick" => &words("--seed 1 --runs 5"),
+        [flag] if flag == "--mutants" => return find_mutants(),
+        _ => arguments,
+    };
+    let test = tests(ROBUSTNESS, arguments)?;
     build("judge")?;
-    let oldest = oldest_release()?;
-    let test = || Ok::<_, Failure>(test()?.variable("METASTORE_TEST_OLDEST_RELEASE", &oldest));
-    if !is_proof {
-        return test()?.run();
-    }
+    test.run()
+}
+
+fn find_mutants() -> Outcome {
+    build("judge")?;
     let server = build_server()?.display().to_string();
     MUTANTS.into_iter().try_for_each(|mutant| {
-        test()?
+        cargo_test(ROBUSTNESS)
             .variable("METASTORE_TEST_PROGRAM", &server)
             .variable("METASTORE_TEST_SEED", "0")
             .variable("MUTANT", mutant)
@@ -46,7 +42,7 @@ pub(crate) fn robustness(arguments: &[String]) -> Outcome {
 }
 
 pub(crate) fn power_loss(arguments: &[String]) -> Outcome {
-    let all = "--test power_loss -- --nocapture --skip acknowledged_writes::";
+    let all = "--test faults -- --ignored --nocapture power_loss::";
     let test = match arguments == ["--quick"] {
         true => tests(&format!("{all} --skip tasks::"), &words("--runs 20"))?,
         false => tests(all, arguments)?,
@@ -62,7 +58,7 @@ pub(crate) fn prepare_power_loss() -> Outcome {
 
 pub(crate) fn soak(arguments: &[String]) -> Outcome {
     let rest = &mut arguments.to_vec();
-    let mut test = cargo_test("--test robustness -- --nocapture --ignored");
+    let mut test = cargo_test("--test faults -- --ignored --nocapture soak::");
     if let Some(minutes) = take_number(rest, "--minutes")? {
         test = test.variable("METASTORE_TEST_MINUTES", minutes.to_string());
     }
@@ -97,20 +93,4 @@ fn build(program: &str) -> Outcome {
     // As for etcd, so that both share their compiled packages.
     .variable("CGO_ENABLED", "0")
     .run()
-}
-
-/// Builds that release once, from the history of this repository.
-fn oldest_release() -> Result<String, Failure> {
-    let program = at_root(&format!("target/faults/metastore-{OLDEST_RELEASE}"));
-    if !program.exists() {
-        let script = r#"tree=$(mktemp -d); trap 'rm -rf "$tree"' EXIT
-            git archive --output "$tree/all.tar" $0; cd "$tree"; tar -xf all.tar
-            cargo build --target-dir target --bin metastore; mv target/debug/metastore "$1""#;
-        Child::new("sh", "-ec")
-            .argument(script)
-            .argument(OLDEST_RELEASE)
-            .argument(program.display().to_string())
-            .run()?;
-    }
-    Ok(program.display().to_string())
 }

@@ -13,9 +13,12 @@ use crate::verbs::{build_release, cargo_test, misuse};
 
 type Part = (&'static str, fn() -> Outcome);
 
-const PROCESSES: &str =
-    "--test differential --test crash --test chaos -- --include-ignored --nocapture";
 const VALUE_MEMORY: &str = "ETCD_VALUE_MEMORY_BYTES";
+const LONG_RUNS: [(&str, &str); 3] = [
+    ("METASTORE_TEST_OPS", "100000"),
+    ("METASTORE_TEST_CRASHES", "100"),
+    ("METASTORE_TEST_CHAOS_SECONDS", "600"),
+];
 
 #[rustfmt::skip]
 const PARTS: &[Part] = &[
@@ -29,7 +32,7 @@ const PARTS: &[Part] = &[
     ("coverage", || x("sim coverage")),
     ("mutants", || x("mutants --seeds 300")),
     ("drawn-mutants", || x(&format!("mutants --draw {}", std::process::id()))),
-    ("processes", processes),
+    ("processes", || processes(&LONG_RUNS)),
     ("full-stores", || cargo_test("--test processes -- --ignored ::nightly_").run()),
     ("robustness", || x("robustness --runs 200")),
     ("robustness-mutants", || x("robustness --mutants")),
@@ -38,7 +41,7 @@ const PARTS: &[Part] = &[
     ("certificates", certificates),
     ("releases", || x("releases")),
     ("clients", || x("clients etcd-e2e vitess cilium")),
-    ("evicted-processes", || cargo_test(PROCESSES).variable(VALUE_MEMORY, "0").run()),
+    ("evicted-processes", || processes(&[(VALUE_MEMORY, "0")])),
     ("evicted-clients", || Child::cargo("x clients").variable(VALUE_MEMORY, "0").run()),
     ("interleavings", || cargo_test("--lib interleavings").variable("METASTORE_TEST_ROUNDS", "20").run()),
     ("cost", cost),
@@ -101,12 +104,16 @@ fn seeds() -> Outcome {
     x("sim --seeds 2000")
 }
 
-fn processes() -> Outcome {
-    cargo_test(PROCESSES)
-        .variable("METASTORE_TEST_OPS", "100000")
-        .variable("METASTORE_TEST_CRASHES", "100")
-        .variable("METASTORE_TEST_CHAOS_SECONDS", "600")
-        .run()
+/// Runs the suites in turn, because each needs the machine to itself.
+fn processes(variables: &[(&str, &str)]) -> Outcome {
+    for suite in ["differential", "faults crash::", "faults chaos::"] {
+        let mut test = cargo_test(&format!("--test {suite} -- --include-ignored --nocapture"));
+        for &(name, value) in variables {
+            test = test.variable(name, value);
+        }
+        test.run()?;
+    }
+    Ok(())
 }
 
 fn certificates() -> Outcome {

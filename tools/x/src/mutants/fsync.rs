@@ -52,7 +52,7 @@ pub(crate) fn fsyncs(names: &[String]) -> Outcome {
         prepare_power_loss()?;
         let server = build_server()?.display().to_string();
         missed += run_tests(&power, &|test| {
-            cargo_test("--test power_loss")
+            cargo_test("--test faults -- --ignored")
                 .argument(test)
                 .variable("METASTORE_TEST_PROGRAM", &server)
         })?;

@@ -10,17 +10,17 @@ use metastore_test_support::server_process::{ServerProcess, copy_directory};
 use tempfile::TempDir;
 
 /// The data directory. The member has to create its parent too.
-pub(crate) const DATA: &str = "lib/data";
+pub(super) const DATA: &str = "lib/data";
 
 /// A member and its disk, which are dropped in this order.
-pub(crate) struct Machine {
-    pub(crate) server: ServerProcess,
-    pub(crate) disk: LineProcess,
+pub(super) struct Machine {
+    pub(super) server: ServerProcess,
+    pub(super) disk: LineProcess,
     mount: TempDir,
 }
 
 impl Machine {
-    pub(crate) fn new(seed: u64) -> Self {
+    pub(super) fn new(seed: u64) -> Self {
         let mount = TempDir::new().unwrap();
         let mut disk =
             LineProcess::start("powerfs", |it| it.arg(mount.path()).arg(seed.to_string()));
@@ -36,22 +36,27 @@ impl Machine {
     }
 
     /// Three healthy members with this `--initial-cluster-state`.
-    pub(crate) fn cluster(random: &mut Random, state: &'static str) -> [Self; 3] {
+    pub(super) fn cluster(random: &mut Random, state: &'static str) -> [Self; 3] {
         let mut machines = [(); 3].map(|()| Self::new(random.next_u64()));
         let list = [0, 1, 2].map(|it| format!("m{it}={}", machines[it].server.peer_url()));
         for (index, machine) in machines.iter_mut().enumerate() {
             machine.set_flags(&["--heartbeat-interval=100", "--election-timeout=1000"]);
             machine.server.set_name(&format!("m{index}"));
             machine.server.set_cluster(&list.join(","), state);
-            machine.server.spawn();
         }
-        machines
-            .iter_mut()
-            .for_each(|it| it.server.wait_until_healthy());
+        Self::start_together(&mut machines);
         machines
     }
 
-    pub(crate) fn set_flags(&mut self, more: &[&str]) {
+    /// Starts members that need each other for a quorum, and waits until they are healthy.
+    pub(super) fn start_together(machines: &mut [Self]) {
+        machines.iter_mut().for_each(|it| it.server.spawn());
+        for machine in machines {
+            machine.server.wait_until_healthy();
+        }
+    }
+
+    pub(super) fn set_flags(&mut self, more: &[&str]) {
         let usual = [
             &format!("--data-dir={}", self.path(DATA)),
             "--snapshot-count=100",
@@ -64,12 +69,12 @@ impl Machine {
     }
 
     /// A path on its disk.
-    pub(crate) fn path(&self, name: &str) -> String {
+    pub(super) fn path(&self, name: &str) -> String {
         format!("{}/{name}", self.mount.path().display())
     }
 
     /// Durably copies the data directory of a stopped server to its own, and returns that.
-    pub(crate) fn copy_data(&mut self, from: &ServerProcess) -> String {
+    pub(super) fn copy_data(&mut self, from: &ServerProcess) -> String {
         let data = self.path(DATA);
         fs::create_dir_all(&data).unwrap();
         copy_directory(&from.data_dir(), data.as_ref());
@@ -77,12 +82,12 @@ impl Machine {
         data
     }
 
-    pub(crate) fn call<T>(&self, test: impl AsyncFnOnce(&mut Connection) -> T) -> T {
+    pub(super) fn call<T>(&self, test: impl AsyncFnOnce(&mut Connection) -> T) -> T {
         single_threaded_runtime().block_on(async { test(&mut self.server.connect().await).await })
     }
 
     /// Returns whether the member serves. Otherwise it has exited.
-    pub(crate) fn try_start(&mut self) -> bool {
+    pub(super) fn try_start(&mut self) -> bool {
         let began = Instant::now();
         self.server.spawn();
         while self.server.reap().is_none() {
@@ -99,12 +104,19 @@ impl Machine {
         false
     }
 
-    pub(crate) fn fail_after(&mut self, steps: u64) {
+    pub(super) fn fail_after(&mut self, steps: u64) {
         self.disk.ask(&format!("fail-after {steps}"));
     }
 
+    /// Lets the power fail after so many steps of a start, and returns like [`Self::lose_power`].
+    pub(super) fn lose_power_in_start(&mut self, steps: u64) -> String {
+        self.fail_after(steps);
+        self.try_start();
+        self.lose_power()
+    }
+
     /// Returns the step at which the power has failed, or "idle".
-    pub(crate) fn lose_power(&mut self) -> String {
+    pub(super) fn lose_power(&mut self) -> String {
         if self.server.is_started() {
             self.server.kill();
         }

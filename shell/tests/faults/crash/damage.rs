@@ -1,26 +1,19 @@
 //! Tests damaged WAL files. An unfinished last write is truncated, and any other damage prevents the start.
 
-use std::{
-    fs::{self, OpenOptions},
-    os::unix::fs::FileExt,
-    path::{Path, PathBuf},
-};
+use std::fs::{self, OpenOptions};
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
 
-use metastore_proto::etcdserverpb::PutRequest;
-use metastore_test_support::{random::Random, server_process::ServerProcess};
+use metastore_checkers::model::Op;
+use metastore_test_support::server_process::ServerProcess;
 
-use crate::{acknowledged_writes::AcknowledgedWrites, load, with_connection};
+use super::server_with_writes;
+use crate::harness::history::History;
 
-/// A killed server and its acknowledged writes.
-fn killed_server() -> (ServerProcess, AcknowledgedWrites) {
-    let mut server = ServerProcess::metastore(&[]);
-    let mut writes = AcknowledgedWrites::default();
-    server.start();
-    with_connection(&server, async |connection| {
-        load::open_accounts(connection, &mut writes).await;
-    });
+async fn killed_server() -> (ServerProcess, History) {
+    let (mut server, history) = server_with_writes(&[]).await;
     server.kill();
-    (server, writes)
+    (server, history)
 }
 
 /// The segments of the log, oldest first, without the one that is prepared.
@@ -36,9 +29,9 @@ fn segments(server: &ServerProcess) -> Vec<PathBuf> {
     segments
 }
 
-#[test]
-fn an_unfinished_last_write_is_cut_off_and_nothing_before_it() {
-    let (mut server, mut writes) = killed_server();
+#[tokio::test]
+async fn an_unfinished_last_write_is_cut_off_and_nothing_before_it() {
+    let (mut server, mut history) = killed_server().await;
     let newest = segments(&server).pop().expect("there is one");
     let bytes = fs::read(&newest).expect("a readable segment");
     let used = bytes
@@ -61,16 +54,12 @@ fn an_unfinished_last_write_is_cut_off_and_nothing_before_it() {
             .any(|line| line.contains("torn") || line.contains("unfinished")),
         "the log must say that an unfinished write was cut:\n{log}"
     );
-    with_connection(&server, async |connection| {
-        writes
-            .check_and_adopt(connection, &mut Random::seeded(1))
-            .await;
-    });
+    history.check_after_restart().await;
 }
 
-#[test]
-fn a_flipped_byte_in_the_middle_of_the_log_is_a_start_error() {
-    let (mut server, _) = killed_server();
+#[tokio::test]
+async fn a_flipped_byte_in_the_middle_of_the_log_is_a_start_error() {
+    let (mut server, _) = killed_server().await;
     let oldest = segments(&server).remove(0);
     let file = OpenOptions::new()
         .read(true)
@@ -99,31 +88,24 @@ fn a_flipped_byte_in_the_middle_of_the_log_is_a_start_error() {
 }
 
 /// A killed server whose log uses two segments.
-fn killed_server_with_two_segments() -> (ServerProcess, AcknowledgedWrites) {
-    let (mut server, mut writes) = killed_server();
+async fn killed_server_with_two_segments() -> (ServerProcess, History) {
+    let (mut server, history) = killed_server().await;
     // The nightly run allows no memory for values. Checkpoints would then make the older segment obsolete.
     server.set_variable("ETCD_VALUE_MEMORY_BYTES", "-1");
     server.start();
-    with_connection(&server, async |connection| {
-        let mut in_use = 0;
-        while in_use < 3 {
-            let response = connection.kv.put(PutRequest {
-                key: b"large".to_vec(),
-                value: vec![b'x'; 100_000],
-                ..PutRequest::default()
-            });
-            let header = response.await.expect("a put").into_inner().header;
-            writes.acknowledge_other(header.expect("a header").revision);
-            in_use += usize::from(segments(&server).len() > 1);
-        }
-    });
+    let (mut client, mut in_use) = (history.probe(), 0);
+    while in_use < 3 {
+        let put = Op::put(b"large".to_vec(), client.padded_value(100_000));
+        client.expect(put).await;
+        in_use += usize::from(segments(&server).len() > 1);
+    }
     server.kill();
-    (server, writes)
+    (server, history)
 }
 
-#[test]
-fn a_log_with_truncated_missing_or_swapped_files_is_a_start_error() {
-    let (mut server, mut writes) = killed_server_with_two_segments();
+#[tokio::test]
+async fn a_log_with_truncated_missing_or_swapped_files_is_a_start_error() {
+    let (mut server, mut history) = killed_server_with_two_segments().await;
     let files = segments(&server);
     let [first, second] = &files[..] else {
         panic!("the log has more than two segments: {files:?}");
@@ -180,11 +162,7 @@ fn a_log_with_truncated_missing_or_swapped_files_is_a_start_error() {
         }
     }
     server.start();
-    with_connection(&server, async |connection| {
-        writes
-            .check_and_adopt(connection, &mut Random::seeded(1))
-            .await;
-    });
+    history.check_after_restart().await;
 }
 
 /// In the payload of the first batch, after the 64 bytes of the segment's header.

@@ -5,7 +5,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use metastore_test_support::server_process::ServerProcess;
+use crate::harness::cluster::Cluster;
 
 /// Each has the growth that counts as noise, on top of a tenth.
 const MEASURES: [(&str, f64); 4] = [
@@ -35,10 +35,11 @@ impl Usage {
     }
 
     /// Draws the chart each time, so that a run that fails has one too.
-    pub(super) fn sample(&mut self, time: Duration, members: &[ServerProcess]) {
+    pub(super) fn sample(&mut self, time: Duration, cluster: &Cluster) {
         self.minutes.push(time.as_secs_f64() / 60.0);
         let [memory, files, data, backups] = &mut self.lines;
-        for (index, member) in members.iter().enumerate() {
+        for index in cluster.all() {
+            let member = cluster.member(index);
             let process = PathBuf::from(format!("/proc/{}", member.pid()));
             let status = fs::read_to_string(process.join("status")).unwrap();
             let mut words = status.split_whitespace().skip_while(|it| *it != "RssAnon:");

@@ -1,19 +1,29 @@
 //! Power losses during a rotation of the WAL, a conversion, a restore, a replacement, backups and a first start.
 
-use std::process::Command;
 use std::time::Duration;
 use std::{fs, thread};
 
-use metastore_proto::etcdserverpb::RangeRequest;
+use metastore_proto::etcdserverpb::{PutRequest, RangeRequest};
 use metastore_proto::mvccpb::KeyValue;
 use metastore_test_support::cluster::{put, status};
 use metastore_test_support::connection::{Connection, single_threaded_runtime};
 use metastore_test_support::etcd_programs::etcdctl;
 use metastore_test_support::eventually::eventually;
-use metastore_test_support::server_process::{ServerProcess, program_under_test, run_to_exit};
+use metastore_test_support::server_process::ServerProcess;
+use tonic::Status;
 
-use crate::machine::{DATA, Machine};
-use crate::{load, losses, random};
+use super::losses;
+use super::machine::{DATA, Machine};
+use crate::harness::{random, snapshot};
+
+async fn write(connection: &mut Connection, key: Vec<u8>, value: Vec<u8>) -> Result<(), Status> {
+    let put = PutRequest {
+        key,
+        value,
+        ..PutRequest::default()
+    };
+    connection.kv.put(put).await.map(drop)
+}
 
 async fn all_keys(connection: &mut Connection) -> Vec<KeyValue> {
     let all = RangeRequest {
@@ -31,29 +41,12 @@ fn filled_etcd() -> (ServerProcess, Vec<KeyValue>) {
     let keys = single_threaded_runtime().block_on(async {
         let mut connection = etcd.connect().await;
         for key in 1..100 {
-            connection
-                .kv
-                .put(load::put(vec![key], vec![key; usize::from(key) * 20]))
-                .await
-                .unwrap();
+            let value = vec![key; usize::from(key) * 20];
+            write(&mut connection, vec![key], value).await.unwrap();
         }
         all_keys(&mut connection).await
     });
     (etcd, keys)
-}
-
-/// Runs `metastore snapshot`, and returns its output or its error.
-fn snapshot(arguments: &[&str]) -> Result<String, String> {
-    let output = run_to_exit(
-        Command::new(program_under_test())
-            .arg("snapshot")
-            .args(arguments),
-    );
-    output
-        .status
-        .success()
-        .then_some(output.stdout)
-        .ok_or(output.stderr)
 }
 
 /// Lets the power fail at each step in turn, until `attempt` returns that it was idle by then.
@@ -66,6 +59,7 @@ fn at_every_step(what: &str, steps_min: u64, mut attempt: impl FnMut(&mut Machin
 
 /// These steps are so rare that a thousand random power losses may miss them.
 #[test]
+#[ignore = "needs FUSE; `cargo x power-loss` runs it"]
 fn no_write_is_lost_while_a_wal_segment_is_added_or_removed() {
     let mut random = random();
     for first in ["fsync spare", "rename .*wal$", "remove .*wal$"] {
@@ -73,15 +67,11 @@ fn no_write_is_lost_while_a_wal_segment_is_added_or_removed() {
             let mut machine = Machine::new(random.next_u64());
             machine.server.start();
             machine.disk.ask(&format!("fail-after {step} {first}"));
-            let write = |number: usize| {
-                load::put(
-                    format!("{number:04}").into(),
-                    format!("{number:020000}").into(),
-                )
-            };
+            let value = |number: usize| format!("{number:020000}").into_bytes();
             let acknowledged = machine.call(async |it| {
                 for number in 0..2000 {
-                    if it.kv.put(write(number)).await.is_err() {
+                    let key = format!("{number:04}").into();
+                    if write(it, key, value(number)).await.is_err() {
                         return number;
                     }
                 }
@@ -93,23 +83,20 @@ fn no_write_is_lost_while_a_wal_segment_is_added_or_removed() {
             machine.server.start();
             let found = machine.call(all_keys);
             assert!(found.len() >= acknowledged, "only {} writes", found.len());
-            assert!(
-                found
-                    .iter()
-                    .zip(0..)
-                    .all(|(it, number)| it.value == write(number).value)
-            );
+            assert!((found.iter().zip(0..)).all(|(it, number)| it.value == value(number)));
         }
     }
 }
 
 #[test]
+#[ignore = "needs FUSE; `cargo x power-loss` runs it"]
 fn a_conversion_goes_on_after_a_power_loss_at_any_step() {
     convert(|_| {});
 }
 
 /// The member then has to copy etcd's database.
 #[test]
+#[ignore = "needs FUSE; `cargo x power-loss` runs it"]
 fn a_conversion_without_hard_links_goes_on_too() {
     convert(|machine| drop(machine.disk.ask("refuse-links")));
 }
@@ -121,9 +108,7 @@ fn convert(prepare: fn(&mut Machine)) {
     at_every_step("a conversion", 20, |machine, step| {
         let data = machine.copy_data(&etcd);
         prepare(machine);
-        machine.fail_after(step);
-        machine.try_start();
-        let failed = machine.lose_power();
+        let failed = machine.lose_power_in_start(step);
         assert!(machine.try_start(), "step {step}, {failed}");
         assert!(machine.call(all_keys) == keys, "step {step}, {failed}");
         let is_kept = |number| {
@@ -135,13 +120,15 @@ fn convert(prepare: fn(&mut Machine)) {
 }
 
 #[test]
+#[ignore = "needs FUSE; `cargo x power-loss` runs it"]
 fn a_restore_is_durable_once_it_succeeds_and_never_partial() {
     let (etcd, keys) = filled_etcd();
     let file = format!("{}.db", etcd.data_dir().display());
-    snapshot(&["save", &file, "--endpoints", &etcd.client_url()]).unwrap();
+    snapshot(&format!("save {file} --endpoints {}", etcd.client_url())).unwrap();
     at_every_step("a restore and the first start", 20, |machine, step| {
         machine.fail_after(step);
-        let is_restored = snapshot(&["restore", &file, "--data-dir", &machine.path(DATA)]).is_ok();
+        let is_restored =
+            snapshot(&format!("restore {file} --data-dir {}", machine.path(DATA))).is_ok();
         if is_restored {
             machine.try_start();
         }
@@ -160,6 +147,7 @@ fn a_restore_is_durable_once_it_succeeds_and_never_partial() {
 }
 
 #[test]
+#[ignore = "needs FUSE; `cargo x power-loss` runs it"]
 fn a_replaced_member_keeps_all_its_files_together() {
     let mut former = ServerProcess::metastore(&[]);
     former.start();
@@ -172,9 +160,7 @@ fn a_replaced_member_keeps_all_its_files_together() {
         // A member begins like this once its removal has committed.
         let identity = format!("{data}/member/identity");
         fs::rename(&identity, format!("{identity}.replaced")).unwrap();
-        machine.fail_after(step);
-        machine.try_start();
-        let failed = machine.lose_power();
+        let failed = machine.lose_power_in_start(step);
         assert!(machine.try_start(), "step {step}, {failed}");
         if machine.call(all_keys).is_empty() {
             machine.server.kill();
@@ -188,6 +174,7 @@ fn a_replaced_member_keeps_all_its_files_together() {
 
 /// The test above resumes a replacement. This one begins it in a running process.
 #[test]
+#[ignore = "needs FUSE; `cargo x power-loss` runs it"]
 fn a_removed_member_never_keeps_its_identity_without_its_log() {
     let mut random = random();
     let mut machines = Machine::cluster(&mut random, "auto");
@@ -220,29 +207,29 @@ fn a_removed_member_never_keeps_its_identity_without_its_log() {
 }
 
 #[test]
+#[ignore = "needs FUSE; `cargo x power-loss` runs it"]
 fn a_saved_snapshot_is_durable_and_never_partial() {
     let (etcd, _) = filled_etcd();
     at_every_step("a save", 2, |machine, step| {
         let file = machine.path("now.db");
         machine.fail_after(step);
-        let saved = snapshot(&["save", &file, "--endpoints", &etcd.client_url()]);
+        let saved = snapshot(&format!("save {file} --endpoints {}", etcd.client_url()));
         let failed = machine.lose_power();
         if saved.is_ok() || fs::exists(&file).unwrap() {
-            snapshot(&["status", &file]).unwrap();
+            snapshot(&format!("status {file}")).unwrap();
         }
         failed
     });
 }
 
 #[test]
+#[ignore = "needs FUSE; `cargo x power-loss` runs it"]
 fn a_first_start_with_generated_certificates_can_be_repeated() {
     at_every_step("a first start", 20, |machine, step| {
         machine
             .server
             .use_tls(&["--auto-tls", "--peer-auto-tls"].map(String::from));
-        machine.fail_after(step);
-        machine.try_start();
-        let failed = machine.lose_power();
+        let failed = machine.lose_power_in_start(step);
         assert!(machine.try_start(), "step {step}, {failed}");
         failed
     });
@@ -250,6 +237,7 @@ fn a_first_start_with_generated_certificates_can_be_repeated() {
 
 /// With a retention of one, the member deletes its only other snapshot each time.
 #[test]
+#[ignore = "needs FUSE; `cargo x power-loss` runs it"]
 fn a_scheduled_backup_can_be_restored_after_a_power_loss() {
     let (mut random, rounds) = (random(), losses().div_ceil(10));
     for _ in 0..rounds {
@@ -265,12 +253,9 @@ fn a_scheduled_backup_can_be_restored_after_a_power_loss() {
         // A file is listed before its name is durable, so only the first write is certain to be safe.
         for revision in 2..4 {
             machine.call(async |it| {
-                it.kv
-                    .put(load::put(vec![revision], vec![1; 9000]))
-                    .await
-                    .unwrap();
+                write(it, vec![revision], vec![1; 9000]).await.unwrap();
                 eventually("the write is in a backup", async || {
-                    let list = snapshot(&["list", &url])?;
+                    let list = snapshot(&format!("list {url}"))?;
                     list.contains(&format!("to {revision} "))
                         .then_some(())
                         .ok_or(list)
@@ -282,7 +267,7 @@ fn a_scheduled_backup_can_be_restored_after_a_power_loss() {
         thread::sleep(Duration::from_millis(1200));
         let failed = machine.lose_power();
         fs::remove_dir_all(machine.path(DATA)).unwrap();
-        snapshot(&["restore", &url, "--data-dir", &machine.path(DATA)]).expect(&failed);
+        snapshot(&format!("restore {url} --data-dir {}", machine.path(DATA))).expect(&failed);
         machine.server.start();
         assert_eq!(machine.call(all_keys)[0].key, [2], "{failed}");
     }

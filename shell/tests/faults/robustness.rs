@@ -3,21 +3,25 @@
 //! The number of a run chooses its fault and its traffic. `METASTORE_TEST_SEED` is the first number, and
 //! `METASTORE_TEST_RUNS` their count. With `MUTANT` set, the test instead passes once a validator reports a violation.
 
-mod faults;
-mod members;
 mod raft_log;
-mod soak;
 
 use std::fs::File;
 use std::time::Duration;
 
+use metastore_test_support::eventually::eventually;
 use metastore_test_support::line_process::LineProcess;
 use metastore_test_support::random::{Random, number_from_environment, seed_of_this_run};
 use tokio::time::sleep;
 
-use self::faults::{FAULTS, Fault};
-use self::members::Members;
 use self::raft_log::Segments;
+use crate::harness::cluster::Cluster;
+use crate::harness::fault::Fault::{self, *};
+
+#[rustfmt::skip]
+const FAULTS: [Fault; 14] = [
+    KillSoleMember, KillAll, KillLeader, KillFollower, Pause, Partition, DropIncoming, Delay, Resets, ReplaceDisk,
+    GrowAndShrink, FullDisk, KillQuorum, Upgrade,
+];
 
 /// Their number shares no factor with that of the faults, so consecutive runs try every pair.
 const TRAFFIC: [&str; 5] = [
@@ -29,6 +33,7 @@ const TRAFFIC: [&str; 5] = [
 ];
 
 #[tokio::test]
+#[ignore = "needs etcd's validators; `cargo x robustness` runs it"]
 async fn etcds_validators_accept_every_history() {
     let runs = number_from_environment("METASTORE_TEST_RUNS").unwrap_or(FAULTS.len() as u64);
     let (first, mutant) = (seed_of_this_run() % (1 << 32), std::env::var("MUTANT").ok());
@@ -68,30 +73,29 @@ async fn run(fault: Fault, traffic: &str, random: &mut Random, keeps_files: bool
         "--watch-progress-notify-interval=100ms",
     ];
     flags.extend((traffic == "long-values").then_some("--value-memory-bytes=0"));
-    let mut members = Members::new(folder.path(), &flags, None);
-    let segments = Segments::collect(members.cluster.members.iter().map(|it| it.data_dir()));
-    let voters = fault.prepare(&mut members);
-    members.resize(voters).await;
+    let cluster = Cluster::self_managed(&flags, None);
+    let segments = Segments::collect((0..5).map(|it| cluster.member(it).data_dir()));
+    cluster.resize(fault.prepare(&cluster)).await;
     let mut judge = LineProcess::start("judge", |command| {
+        let urls = cluster.all().map(|it| cluster.member(it).client_url());
+        let log = File::create(folder.path().join("judge.log")).unwrap();
         command
             .arg(traffic)
             .arg(folder.path())
-            .args(
-                members.cluster.members[..voters]
-                    .iter()
-                    .map(|it| it.client_url()),
-            )
-            .stderr(File::create(folder.path().join("judge.log")).unwrap())
+            .args(urls)
+            .stderr(log)
     });
     assert_eq!(judge.receive(), "started");
     sleep(Duration::from_millis(1000 + random.below(500))).await;
-    let leader = members.cluster.leader().await;
-    fault.inject(&mut members, leader, random).await;
-    members.wait_for_voters().await;
+    let leader = eventually("a leader", async || cluster.leader().await).await;
+    let roles = [leader, (leader + 1) % cluster.all().len()];
+    let time = Duration::from_millis(500 + random.below(2000));
+    fault.inject(&cluster, roles, time, random).await;
+    cluster.wait_for_voters().await;
     // The clients wait for a second before they reconnect.
     sleep(Duration::from_secs(2)).await;
     assert_eq!(judge.ask("stop"), "stopped");
-    members.kill(0..voters);
+    cluster.kill(cluster.all());
     let mut verdict = match segments.committed_requests() {
         Ok(requests) => {
             requests.iter().for_each(|it| judge.send(it));
@@ -101,7 +105,7 @@ async fn run(fault: Fault, traffic: &str, random: &mut Random, keeps_files: bool
         Err(conflict) => format!("not judged: {conflict}"),
     };
     if keeps_files && !verdict.starts_with("clean") {
-        let kept = Vec::from_iter(members.cluster.members.iter_mut().map(|it| it.keep()));
+        let kept = Vec::from_iter((0..5).map(|it| cluster.member(it).keep().to_owned()));
         verdict += &format!(
             "; the history is in {:?}, and the members in {kept:?}",
             folder.keep()
