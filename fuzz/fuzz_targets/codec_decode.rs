@@ -5,7 +5,7 @@
 
 use arbitrary::Arbitrary;
 use libfuzzer_sys::fuzz_target;
-use metastore_core::api::join::{JoinRequest, JoinResponse};
+use metastore_core::api::join::{Answer, Question};
 use metastore_core::raft::layout;
 use metastore_core::raft::position_of;
 use metastore_core::raft::types::{Entry, LogId, Peer, SnapshotMeta, StoredMembership, Vote};
@@ -26,8 +26,8 @@ enum Kind {
     SnapshotMeta,
     Membership,
     SnapshotMetadata,
-    JoinRequest,
-    JoinResponse,
+    Question,
+    Answer,
 }
 
 /// Checks that a decoded value round-trips.
@@ -51,7 +51,7 @@ fuzz_target!(|input: Input<'_>| {
         Kind::SnapshotMeta => stable!(layout, SnapshotMeta, bytes),
         Kind::Membership => stable!(layout, StoredMembership, bytes),
         Kind::SnapshotMetadata => drop(position_of(bytes)),
-        Kind::JoinRequest => stable!(codec, JoinRequest, bytes),
-        Kind::JoinResponse => stable!(codec, JoinResponse, bytes),
+        Kind::Question => stable!(codec, Question, bytes),
+        Kind::Answer => stable!(codec, Answer, bytes),
     }
 });

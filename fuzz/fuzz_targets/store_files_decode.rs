@@ -107,7 +107,7 @@ fn chain(files: &[(Vec<Operation>, Flips)]) {
         let Ok((store, _)) = decoder.finish() else {
             return assert!(!is_intact, "an intact file is accepted");
         };
-        let summary = |it: &Store| (it.state_hash(), it.memory_bytes(), it.view().hash_kv(0));
+        let summary = |it: &Store| (it.state_hash(), it.peak_bytes(), it.view().hash_kv(0));
         assert!(!is_intact || summary(&store) == summary(&original));
         let mut compacted = store.clone();
         apply(&mut compacted, &Operation::Compact { back: 0 });

@@ -27,7 +27,6 @@ use metastore_core::backup::{Clocks, MemberState, NewSeries, Plan, Policy, Step,
 use metastore_core::etcd_snapshot::LeaseTime;
 use metastore_core::mvcc::View;
 use metastore_core::state::StateView;
-use metastore_core::state::cluster::STAMPS_SINCE;
 use metastore_disk::data_dir::MemberIdentity;
 use tokio::runtime::Handle;
 
@@ -272,9 +271,6 @@ impl Backups {
     ) -> Result<Option<Stamp>> {
         let nonce = RandomState::new().hash_one(());
         let request = plan.stamp_request(nonce);
-        if !member.published().cluster.supports(&request) {
-            return Ok(None);
-        }
         let (handle, command) = (member.clone(), Command::new(request, Caller::Server));
         let proposal = requests.spawn(async move { handle.propose(None, command).await });
         if proposal.await.context("the member is stopping")?.is_err() {
@@ -355,9 +351,7 @@ impl Backups {
             });
         let chunks = stream::spawn(state.clone(), selection, |_| None)?;
         let recipients = self.keys.recipients.as_ref();
-        // Until the upgrade is complete, the earlier release must be able to restore what it could restore before.
-        let may_compress = state.cluster.version >= STAMPS_SINCE || recipients.is_some();
-        let encoder = Encoder::new(self.config.compresses && may_compress, recipients)?;
+        let encoder = Encoder::new(self.config.compresses, recipients)?;
         let (folder, name) = (names::of_series(plan.series), names::of_file(&plan.file));
         let marker = |stored| {
             let marker = Marker {

@@ -60,7 +60,7 @@ pub use metastore_core::survey::joiner::Owner;
 use metastore_disk::data_dir::MemberIdentity;
 use metastore_disk::data_dir::{DataDir, DataDirError};
 use metastore_disk::files::{PinnedPath, RealFiles};
-use metastore_disk::recovery::{self, OpenedData, RecoveryError};
+use metastore_disk::recovery::{OpenedData, RecoveryError};
 use metastore_disk::store::StoreFiles;
 use metastore_disk::wal_reader::WalReader;
 use tokio::sync::watch;
@@ -212,6 +212,7 @@ impl Server {
         {
             Location::open(&backup.url).map_err(StartError::Backup)?;
         }
+        DataDir::check_layout(&config.data_dir)?;
         let has_data = config
             .data_dir
             .read_dir()
@@ -241,6 +242,7 @@ impl Server {
         let ((stop, stopped), (ready, readiness)) = (channel(), sync_channel(2));
         let signals_end_at_once = threads::spawn_signals(stop.clone())?;
         check_backup_keys(config)?;
+        DataDir::check_layout(&config.data_dir)?;
         convert(config).map_err(|it| StartError::Data(format!("{it:#}")))?;
         let (mut listeners, limits) = (Listeners::open(config)?, raise_file_limit()?);
         let (origin, mut data) = (Instant::now(), DataDir::open(&config.data_dir)?);
@@ -281,7 +283,6 @@ impl Server {
         let _monitors = shared.spawn_monitors(config, &data, wal_reader, &handle)?;
         wait_until_voting(config, identity, &handle, &shared, &stopped)?;
         let unready = wait_until_ready(config, &handle, readiness, &queues, &stopped)?;
-        disk_monitor::move_into_member(&config.data_dir, &Arc::clone(&handle.published()));
         let options = shared.connection_options(config, &peers.connectivity());
         let dispatcher = shared.into_dispatcher(config, &bootstrap, handle, peers.connectivity());
         let (clients, context) = (listeners.take_clients(config)?, &dispatcher.context);
@@ -390,7 +391,6 @@ fn prepare(
     if let Some(path) = &config.wal_dir {
         dir.set_wal_dir(path)?;
     }
-    recovery::check_release(dir)?;
     let pins = dir.pin()?;
     let identity = data::join_if_needed(config, dir, retired, &dialer)?;
     let (bootstrap, opened) = data::open(config, (dir, identity), memory, limits, &dialer)?;

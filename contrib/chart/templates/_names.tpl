@@ -35,7 +35,7 @@ metadata:
     {{- include "metastore.labels" (first .) | nindent 4 }}
 {{- end }}
 
-{{/* The number of the pod that is forced, or nothing. Chart 0.2.0 had null in place of -1. */}}
+{{/* The number of the pod that is forced, or nothing. */}}
 {{- define "metastore.forced" -}}
 {{- $number := .Values.recovery.forceNewClusterFrom }}
 {{- if and (not (kindIs "invalid" $number)) (ge (int $number) 0) }}{{ int $number }}{{ end }}

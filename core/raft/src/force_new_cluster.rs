@@ -31,7 +31,7 @@ pub struct Force {
 /// start of a new history. Returns the records that must be durable in the WAL before the member starts.
 ///
 /// `history_id` must be random and nonzero, because several copies of one data directory may be forced and then
-/// diverge. Its entry needs cluster version 3, which a member of this release reaches as soon as it is alone.
+/// diverge.
 ///
 /// All entries after the checkpoint are kept, even those not known to be committed. The commit index on disk lags, so
 /// the end of the log may hold acknowledged writes. If the member was stopped before it joined, the log is empty and
@@ -52,7 +52,7 @@ pub fn force_new_cluster(log: &mut RecoveredLog, force: &Force, history_id: u64)
     let membership = membership.expect("the one voter is a member");
     let history = Request::NewHistory(NewHistory {
         id: history_id,
-        fork: Some(fork(log, force).into()),
+        fork: fork(log, force).into(),
     });
     let payloads = [
         EntryPayload::Membership(membership),

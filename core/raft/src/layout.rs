@@ -1,4 +1,4 @@
-//! The bytes of openraft's types in files and peer messages. They are those of release 0.2.0, and `wire/layouts.rs` pins them.
+//! The bytes of openraft's types in files and peer messages. `wire/layouts.rs` pins them.
 //!
 //! openraft is built without serde. So a new version of it cannot change a layout unnoticed: a changed field is a compile
 //! error here. The encoding has no field names, so a tuple and a struct with the same fields have the same bytes.

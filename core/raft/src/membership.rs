@@ -69,7 +69,7 @@ impl MembershipStep {
     }
 
     /// openraft 0.10.2 would change one voter with a single entry, which it does not send to a voter that leaves. That member
-    /// learns of its removal from the joint configuration, as in release 0.2.0.
+    /// learns of its removal from the joint configuration.
     fn through_joint(membership: &MembershipConfig, voters: BTreeSet<u64>) -> Self {
         let configurations = vec![membership.voter_ids().collect(), voters];
         let joint = with_voters(membership, configurations, |_| true);

@@ -17,13 +17,6 @@ use metastore_store::state::quota::{Limits, Usage};
 /// Larger lease responses are sent behind heartbeats. An approximate size in bytes.
 const URGENT_BYTES_MAX: usize = 256 << 10;
 
-/// A number that no quorum check has, so older releases ignore a confirmation with it.
-pub const STALL_NOTICE: u64 = 0;
-
-/// The number that marks a `LeadershipCheck` as an offer of the leadership. No quorum check has it. Release 0.2.0 confirms
-/// such a check like any other, and so accepts every offer.
-pub const LEADERSHIP_OFFER: u64 = u64::MAX;
-
 /// A request or a reply between members. A reply carries the call number of its request.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct PeerMessage {
@@ -103,17 +96,13 @@ pub enum Forwarded {
     /// The member that was asked for a read index is not the leader.
     NoReadIndex,
     /// Sent by the leader of this term. Asks whether the receiver has voted in a later term.
-    ///
-    /// With the number [`LEADERSHIP_OFFER`], it is confirmed only if the receiver is also willing to lead.
     LeadershipCheck {
         /// The leader's term.
         term: u64,
     },
     /// The reply to `LeadershipCheck`: the voter has not voted in a term after this one.
-    ///
-    /// With the number [`STALL_NOTICE`], it instead answers a heartbeat whose reply has to wait for the disk.
     LeadershipConfirmed {
-        /// The term of the check.
+        /// The leader's term.
         term: u64,
     },
     /// Requests for the lessor, with the sender's numbers as tokens.
@@ -135,14 +124,29 @@ pub enum Forwarded {
         /// Whether the change was made.
         result: Result<(), RequestError>,
     },
-    /// Follows a heartbeat while the sender has trouble, or waits for its disk. From cluster version 8.
+    /// Follows a heartbeat while the sender has trouble, or waits for its disk.
     Notice(Notice),
-    /// From the leader of this term, after a notice and before a snapshot. From cluster version 8.
+    /// From the leader of this term, after a notice and before a snapshot.
     Outlook {
         /// The leader's term.
         term: u64,
         /// What the leader knows.
         outlook: Outlook,
+    },
+    /// The leader of this term avoids leadership, and asks whether the receiver is willing to lead.
+    LeadershipOffer {
+        /// The leader's term.
+        term: u64,
+    },
+    /// The reply to `LeadershipOffer` from a member that is willing. Others do not reply.
+    LeadershipAccepted {
+        /// The leader's term.
+        term: u64,
+    },
+    /// Answers a heartbeat of the leader of this term while raft's reply has to wait for the disk.
+    WalStalled {
+        /// The leader's term.
+        term: u64,
     },
 }
 
@@ -417,6 +421,9 @@ impl fmt::Display for Forwarded {
             Self::LeaseResponses(answers) => write!(f, "{} answers about leases", answers.len()),
             Self::Notice(notice) => write!(f, "{notice:?}"),
             Self::Outlook { term, outlook } => write!(f, "in term {term}: {outlook:?}"),
+            Self::LeadershipOffer { term } => write!(f, "offer of the leadership of term {term}"),
+            Self::LeadershipAccepted { term } => write!(f, "offer of term {term} accepted"),
+            Self::WalStalled { term } => write!(f, "the WAL is stalled in term {term}"),
         }
     }
 }

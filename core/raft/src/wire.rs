@@ -7,9 +7,9 @@ use super::network::Request;
 use metastore_store::api::lease::LeaseResponse;
 use metastore_store::storage::codec::{self, DecodeError};
 
-/// The version of the encoding. Members with different versions cannot communicate, so it is frozen as of release 0.1.
+/// The version of the encoding. Members with different versions cannot communicate, so it is frozen as of release 0.4.
 /// New messages require a new cluster version instead; see [`metastore_store::state::cluster`].
-pub const PEER_PROTOCOL: u32 = 3;
+pub const PEER_PROTOCOL: u32 = 4;
 
 /// The approximate size of a message without the content from clients.
 const OVERHEAD_BYTES: usize = 96;

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
+use crate::api::join::{Answer, Question};
 use crate::api::lock::LockCallEnd;
 use crate::api::request::ClientRequest;
-use crate::api::standing::{Answer, Question};
 use crate::api::trouble::Trouble;
 use crate::config::{MemoryPressure, MemoryShares};
 use crate::mvcc::{FileSet, Record, Store};

@@ -8,7 +8,6 @@ use super::cluster::attributes::AttributePublisher;
 use super::requests::membership_change::remaining_members;
 use super::{Member, Stop, Timer};
 use crate::api::command::Command;
-use crate::api::join::{JoinRequest, JoinResponse};
 use crate::config::MemberConfig;
 use crate::raft::Raft;
 use crate::raft::log_storage::LogStorage;
@@ -128,10 +127,6 @@ impl Member {
 
     pub fn can_list_members_after(&self, index: u64) -> bool {
         remaining_members(&self.cx, index).is_some()
-    }
-
-    pub fn join_response(&self, request: &JoinRequest) -> JoinResponse {
-        self.cluster.reconciler.response(&self.cx, request)
     }
 
     pub fn directory_claim_of(&self, peer: u64) -> Option<Stop> {

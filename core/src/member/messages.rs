@@ -11,7 +11,7 @@ use super::requests::read_index;
 use super::storage::value_repair::ValueRepair;
 use crate::member::{Output, Report, Stop};
 use crate::raft::disk_op::DiskOp;
-use crate::raft::message::{Body, Forwarded, LEADERSHIP_OFFER, PeerMessage, STALL_NOTICE};
+use crate::raft::message::{Body, Forwarded, PeerMessage};
 use crate::raft::network::{Reply, Request};
 use crate::raft::outbox::OutgoingMessage;
 use crate::raft::snapshot_send::Chunk;
@@ -194,11 +194,7 @@ impl Member {
             && !self.storage.wal_stall.has_unsynced_vote()
         {
             let term = append.vote.leader_id.term;
-            self.cx.send(
-                leader,
-                STALL_NOTICE,
-                Forwarded::LeadershipConfirmed { term },
-            );
+            self.cx.send(leader, 0, Forwarded::WalStalled { term });
         }
     }
 
@@ -384,16 +380,12 @@ impl Member {
                 .requests
                 .read_index
                 .handle_response(cx, from, number, None),
-            Forwarded::LeadershipCheck { term } if number == LEADERSHIP_OFFER => {
-                self.handle_offer(from, term)
-            }
-            Forwarded::LeadershipConfirmed { term } if number == LEADERSHIP_OFFER => {
-                self.handle_acceptance(from, term)
-            }
+            Forwarded::LeadershipOffer { term } => self.handle_offer(from, term),
+            Forwarded::LeadershipAccepted { term } => self.handle_acceptance(from, term),
             Forwarded::LeadershipCheck { term } => {
                 read_index::respond_to_quorum_check(cx, from, number, term);
             }
-            Forwarded::LeadershipConfirmed { term } if number == STALL_NOTICE => {
+            Forwarded::WalStalled { term } => {
                 cx.update_link(from, |it| it.stall_notices += u64::from(term == cx.term()))
             }
             Forwarded::LeadershipConfirmed { term } => {

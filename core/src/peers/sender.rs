@@ -24,14 +24,14 @@ pub enum Impostor {
 }
 
 impl KnownAddress<'_> {
-    /// Checks a sender. `process` is 0 for release 0.2.0, which has no such id.
+    /// Checks a sender.
     ///
     /// As in etcd, a member may advertise other URLs than the membership has, as long as it can be dialled at those.
     ///
     /// # Errors
     /// If the sender's messages and tunnels must be refused for now.
     pub fn check(&self, process: u64, advertised: &[String]) -> Result<(), Impostor> {
-        if self.process == Some(process) && (process != 0 || self.is_answering) {
+        if self.process == Some(process) {
             Ok(())
         } else if self.is_answering {
             Err(Impostor::AddressIsTaken)
@@ -61,9 +61,6 @@ mod tests {
         assert_eq!(check(None, false, 2, "x"), Some(Impostor::OtherUrls));
         assert_eq!(check(Some(1), false, 2, "x"), Some(Impostor::OtherUrls));
         assert_eq!(check(Some(2), false, 2, "x"), None);
-        // Without ids, the copy of a member that is down looks like its original.
-        assert_eq!(check(Some(0), false, 0, "x"), Some(Impostor::OtherUrls));
-        assert_eq!(check(Some(0), true, 0, "x"), None);
     }
 
     #[test]

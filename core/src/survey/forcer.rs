@@ -11,10 +11,8 @@ use std::time::Duration;
 
 use super::LISTEN_TIMEOUTS;
 use crate::api::history::{Address, Position};
-use crate::api::join::{
-    ClusterDescription, Intent, JoinRequest, JoinResponse, JoinVerdict, MemberList, Obstacle,
-};
-use crate::api::standing::{Answer, Details, Question, Standing};
+use crate::api::join::{Answer, ClusterDescription, JoinVerdict, MemberList, Obstacle, Question};
+use crate::api::standing::Standing;
 use crate::quorum::is_majority;
 
 /// How long a member that has its proof waits for silent ones, which may have the same flag and a longer log.
@@ -63,25 +61,20 @@ impl Forcer {
     /// The question of each round, and the peer URLs to send it to.
     pub fn question(&self) -> (Question, BTreeSet<String>) {
         let member = &self.own.member;
-        let request = JoinRequest {
+        let question = Question {
             name: member.name.clone(),
             peer_urls: member.peer_urls.clone(),
             // A member answers its own id with `Added`, whether or not it has a leader.
             id: !member.id,
-            intent: Intent::Ask,
-            obstacle: None,
+            ..Question::default()
         };
         let others = self.list().entries().filter(|it| it.0 != member.name);
-        let details = Details::default();
-        (
-            Question { request, details },
-            others.map(|it| it.1.to_owned()).collect(),
-        )
+        (question, others.map(|it| it.1.to_owned()).collect())
     }
 
     /// Answers another process. A call is not verified, but it can only prevent a force.
     pub fn answer(&mut self, question: &Question) -> Answer {
-        if let Some(caller) = &question.details.standing
+        if let Some(caller) = &question.standing
             && self.callers_objection.is_none()
         {
             self.callers_objection = self.objection_of_caller(caller);
@@ -91,12 +84,10 @@ impl Forcer {
             members: Default::default(),
             is_initial: false,
         };
-        Answer {
-            response: JoinResponse::Member(cluster, JoinVerdict::Wait(Obstacle::NoQuorum)),
-            details: Details {
-                standing: Some(self.own.clone()),
-                ..Details::default()
-            },
+        Answer::Member {
+            cluster,
+            verdict: JoinVerdict::Wait(Obstacle::NoQuorum),
+            standing: self.own.clone().into(),
         }
     }
 
@@ -115,24 +106,24 @@ impl Forcer {
         }
         let (mut writes, mut is_abandoned) = (Vec::new(), self.has_yielded);
         for (url, answer) in answers {
-            let standing = answer.details.standing.as_ref();
-            if let Some(decision) = self.objection(&answer.response, standing) {
+            let standing = answer.standing();
+            if let Some(decision) = self.objection(answer) {
                 return Some(decision);
             }
             let Some(name) = self.listed_name(url, answer) else {
                 continue;
             };
-            match (&answer.response, answer.details.former_id) {
-                // Release 0.2.0 does not say whether its disk has failed or its member was removed.
-                (JoinResponse::HasOldData(_), None) => continue,
-                (_, Some(id)) if self.has_missed(id, answer.details.is_removed) => {
-                    return Some(Decision::MayHaveQuorum);
-                }
-                _ => {}
+            if let Answer::HasOldData {
+                former_id,
+                is_removed,
+                ..
+            } = answer
+                && self.has_missed(*former_id, *is_removed)
+            {
+                return Some(Decision::MayHaveQuorum);
             }
             silent.remove(name);
-            let has_data = matches!(answer.response, JoinResponse::Member(..));
-            if !has_data || standing.is_some_and(|it| it.has_yielded) {
+            if standing.is_none_or(|it| it.has_yielded) {
                 survivors.remove(name);
             }
             let of_this_history = standing.filter(|it| it.history == self.own.history);
@@ -163,17 +154,22 @@ impl Forcer {
         voters > 1 && is_majority(voters - lost, voters)
     }
 
-    fn objection(&self, response: &JoinResponse, standing: Option<&Standing>) -> Option<Decision> {
-        let JoinResponse::Member(_, verdict) = response else {
+    fn objection(&self, answer: &Answer) -> Option<Decision> {
+        let Answer::Member {
+            verdict,
+            standing: other,
+            ..
+        } = answer
+        else {
             return None;
         };
-        match standing {
-            Some(other) if other.has_yielded => None,
-            _ if *verdict != JoinVerdict::Wait(Obstacle::NoQuorum) => Some(Decision::MayHaveQuorum),
-            Some(other) if self.defers_to(other) || self.is_behind(other) => {
-                Some(Decision::DeferTo(other.member.name.clone()))
-            }
-            _ => None,
+        if other.has_yielded {
+            None
+        } else if *verdict != JoinVerdict::Wait(Obstacle::NoQuorum) {
+            Some(Decision::MayHaveQuorum)
+        } else {
+            (self.defers_to(other) || self.is_behind(other))
+                .then(|| Decision::DeferTo(other.member.name.clone()))
         }
     }
 
@@ -219,14 +215,12 @@ impl Forcer {
     /// The listed member that has given this answer. A stale name may have led to another process.
     fn listed_name(&self, url: &str, answer: &Answer) -> Option<&str> {
         let (name, _) = self.list().entries().find(|it| it.1 == url)?;
-        let is_that_member = match (&answer.response, &answer.details.standing) {
-            (JoinResponse::Empty { name: it, list, .. }, _) => {
+        let is_that_member = match answer {
+            Answer::Empty { name: it, list, .. } => {
                 it == name && MemberList(list).entries().any(|it| it == (name, url))
             }
-            (JoinResponse::HasOldData(it), _) => it == name,
-            (JoinResponse::Member(..), it) => {
-                it.as_ref().is_none_or(|it| it.member.is((name, url)))
-            }
+            Answer::HasOldData { name: it, .. } => it == name,
+            Answer::Member { standing, .. } => standing.member.is((name, url)),
         };
         is_that_member.then_some(name)
     }

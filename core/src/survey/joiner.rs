@@ -17,9 +17,9 @@ use std::time::Duration;
 use super::{LISTEN_TIMEOUTS, is_majority_of, must_yield};
 use crate::api::history::History;
 use crate::api::join::{
-    ClusterDescription, Intent, JoinRequest, JoinResponse, JoinVerdict, MemberList, Obstacle,
+    Answer, ClusterDescription, Intent, JoinVerdict, MemberList, Obstacle, Question,
 };
-use crate::api::standing::{Answer, Details, Question, Standing};
+use crate::api::standing::Standing;
 
 /// The URLs of callers that are kept. No real cluster has so many.
 const CALLERS_MAX: usize = 32;
@@ -77,7 +77,7 @@ struct Candidate<'a> {
     cluster: &'a ClusterDescription,
     verdict: JoinVerdict,
     history: History,
-    /// It is `None` unless the member belongs at the URL that was asked, and its release sends a standing.
+    /// It is `None` unless the member belongs at the URL that was asked.
     standing: Option<&'a Standing>,
 }
 
@@ -124,27 +124,24 @@ impl Joiner {
         }
         self.is_round_void = false;
         self.listens_until.take_if(|at| *at <= now);
-        let request = JoinRequest {
+        let question = Question {
             name: self.name.clone(),
             peer_urls: self.own_urls.clone(),
             id: self.id,
             intent: self.intent,
-            obstacle: None,
+            addressee: self.addressee,
+            ..Question::default()
         };
         let mut urls = self.discovered.clone();
         urls.extend(self.callers.keys().cloned());
         urls.extend(MemberList(list).entries().map(|(_, url)| url.to_owned()));
-        urls.retain(|it| !request.peer_urls.is_empty() && !request.peer_urls.contains(it));
-        let details = Details {
-            addressee: self.addressee,
-            ..Details::default()
-        };
-        (Question { request, details }, urls)
+        urls.retain(|it| !self.own_urls.is_empty() && !self.own_urls.contains(it));
+        (question, urls)
     }
 
     /// Answers another process.
     pub fn answer(&mut self, question: &Question) -> Answer {
-        let caller = question.details.standing.as_ref();
+        let caller = question.standing.as_ref();
         if let Some(caller) = caller.filter(|it| self.is_listed_by(it)) {
             let room = CALLERS_MAX.saturating_sub(self.callers.len());
             let urls = caller.member.peer_urls.iter();
@@ -152,25 +149,23 @@ impl Joiner {
             self.callers
                 .extend(urls.map(|it| (it.clone(), caller.history)));
         }
-        let details = Details {
-            is_listening: self.listens_until.is_some(),
-            is_expected: !self.callers.is_empty(),
-            former_id: self.former.map(|it| it.member_id),
-            is_removed: self.former.is_some_and(|it| it.is_removed),
-            ..Details::default()
-        };
-        if self.former.is_some() {
-            let response = JoinResponse::HasOldData(self.name.clone());
-            return Answer { response, details };
+        if let Some(former) = self.former {
+            return Answer::HasOldData {
+                name: self.name.clone(),
+                former_id: former.member_id,
+                is_removed: former.is_removed,
+            };
         }
-        self.is_round_void |= question.request.intent == Intent::Bootstrap;
-        let response = JoinResponse::Empty {
+        self.is_round_void |= question.intent == Intent::Bootstrap;
+        let (is_listening, is_expected) = (self.listens_until.is_some(), !self.callers.is_empty());
+        Answer::Empty {
             name: self.name.clone(),
             id: self.id,
             list: self.list.clone(),
-            may_bootstrap: self.may_bootstrap && !details.is_listening && !details.is_expected,
-        };
-        Answer { response, details }
+            may_bootstrap: self.may_bootstrap && !is_listening && !is_expected,
+            is_listening,
+            is_expected,
+        }
     }
 
     /// Whether backups could be all that prevents a bootstrap, so that the caller must look for them.
@@ -195,7 +190,7 @@ impl Joiner {
         for (url, answer) in answers {
             // A process that is about to be forced does not say which members it has.
             let lists = |it: &Standing| self.is_listed_by(it) || it.forces_from.is_some();
-            if !answer.details.standing.as_ref().is_some_and(lists) {
+            if !answer.standing().is_some_and(lists) {
                 self.callers.remove(url);
             }
         }
@@ -219,7 +214,7 @@ impl Joiner {
         let may_move_here =
             |it: &Standing| it.list == self.list && !list.names().contains(&*it.member.name);
         Vec::from_iter(answers.iter().filter(|(url, answer)| {
-            let standing = answer.details.standing.as_ref();
+            let standing = answer.standing();
             list.entries().any(|it| it.1 == url)
                 || self.discovered.contains(url)
                 || takes_callers && standing.is_some_and(|it| it.is_at(url) && may_move_here(it))
@@ -229,11 +224,9 @@ impl Joiner {
     /// Whether every other listed member has answered that it is in no cluster.
     fn is_list_vacant(&self, answers: &[(String, Answer)]) -> bool {
         let list = MemberList(&self.list);
-        let is_vacant = |name: &str, answer: &Answer| match &answer.response {
-            JoinResponse::Empty { name: it, .. } | JoinResponse::HasOldData(it) => it == name,
-            JoinResponse::Member(..) => {
-                (answer.details.standing.as_ref()).is_some_and(|it| it.has_yielded)
-            }
+        let is_vacant = |name: &str, answer: &Answer| match answer {
+            Answer::Empty { name: it, .. } | Answer::HasOldData { name: it, .. } => it == name,
+            Answer::Member { standing, .. } => standing.has_yielded,
         };
         let mut others = list.names().into_iter().filter(|it| *it != self.name);
         others.all(|name| {
@@ -251,18 +244,22 @@ impl Joiner {
     ) -> Result<Option<Candidate<'a>>, Obstacle> {
         let trusted = self.trusted(answers).into_iter();
         let mut candidates = Vec::from_iter(trusted.filter_map(|(url, answer)| {
-            let JoinResponse::Member(cluster, verdict) = &answer.response else {
+            let Answer::Member {
+                cluster,
+                verdict,
+                standing,
+            } = answer
+            else {
                 return None;
             };
-            let standing = answer.details.standing.as_ref();
-            (!standing.is_some_and(|it| it.has_yielded)).then(|| Candidate {
+            (!standing.has_yielded).then(|| Candidate {
                 cluster,
                 verdict: self.check_owner(cluster, *verdict),
                 history: History {
                     cluster_id: cluster.id,
-                    id: standing.map_or(0, |it| it.history.id),
+                    id: standing.history.id,
                 },
-                standing: standing.filter(|it| it.is_at(url)),
+                standing: standing.is_at(url).then_some(&**standing),
             })
         }));
         let all = Vec::from_iter(candidates.iter().filter_map(|it| it.standing));
@@ -342,8 +339,8 @@ impl Joiner {
         }
         let objects = |(_, it): &(String, Answer)| {
             matches!(
-                it.response,
-                JoinResponse::Empty {
+                it,
+                Answer::Empty {
                     may_bootstrap: false,
                     ..
                 }
@@ -370,7 +367,9 @@ impl Joiner {
     }
 
     fn is_anybody_listening(&self, answers: &[(String, Answer)]) -> bool {
-        self.listens_until.is_some() || answers.iter().any(|it| it.1.details.is_listening)
+        let listens =
+            |it: &Answer| matches!(it, Answer::Empty { is_listening, .. } if *is_listening);
+        self.listens_until.is_some() || answers.iter().any(|it| listens(&it.1))
     }
 
     /// The ids and peer URLs of the listed members, if all of them are empty and have the same list.
@@ -383,15 +382,15 @@ impl Joiner {
             return Err(Obstacle::Unlisted);
         }
         let trusted = self.trusted(answers).into_iter();
-        let responses = Vec::from_iter(trusted.map(|it| &it.1.response));
-        let is_empty = |it: &&JoinResponse| matches!(it, JoinResponse::Empty { .. });
+        let responses = Vec::from_iter(trusted.map(|it| &it.1));
+        let is_empty = |it: &&Answer| matches!(it, Answer::Empty { .. });
         if self.former.is_some() || !responses.iter().all(is_empty) {
             return Err(Obstacle::NoQuorum);
         }
         // A stale DNS record can lead to another member, so responses count by the name in them.
         let mut ids = BTreeMap::from([(self.name.as_str(), self.id)]);
         for response in responses {
-            if let JoinResponse::Empty { name, id, list, .. } = response {
+            if let Answer::Empty { name, id, list, .. } = response {
                 if *list != self.list {
                     return Err(Obstacle::ListsDiffer);
                 }
@@ -401,7 +400,9 @@ impl Joiner {
         let member = |name| Some((*ids.get(name)?, own_list.urls_of(name)));
         let members: Option<_> = own_list.names().into_iter().map(member).collect();
         let members = members.ok_or(Obstacle::MemberIsSilent)?;
-        match !self.callers.is_empty() || answers.iter().any(|it| it.1.details.is_expected) {
+        let is_expected =
+            |it: &Answer| matches!(it, Answer::Empty { is_expected, .. } if *is_expected);
+        match !self.callers.is_empty() || answers.iter().any(|it| is_expected(&it.1)) {
             true => Err(Obstacle::Expected),
             false => Ok(members),
         }

@@ -7,8 +7,7 @@ use proptest::prelude::*;
 use super::forcer::{Decision, Forcer};
 use super::*;
 use crate::api::history::{Address, Fork, History};
-use crate::api::join::JoinResponse;
-use crate::api::standing::{Answer, Details};
+use crate::api::join::Answer;
 
 /// Each letter is a member, whose name, URL and id follow from it.
 fn address(letter: char) -> Address {
@@ -293,14 +292,13 @@ fn about_to_force(members: &str, listed: &str, index: u64) -> Forcer {
 
 /// Each pair is a URL, and the name of the empty process that answers there.
 fn empty(pairs: &[(&str, &str)], listed: &str) -> Vec<(String, Answer)> {
-    let answer = |name: &str| Answer {
-        response: JoinResponse::Empty {
-            name: name.into(),
-            id: 1,
-            list: list(listed),
-            may_bootstrap: true,
-        },
-        details: Details::default(),
+    let answer = |name: &str| Answer::Empty {
+        name: name.into(),
+        id: 1,
+        list: list(listed),
+        may_bootstrap: true,
+        is_listening: false,
+        is_expected: false,
     };
     pairs
         .iter()
@@ -419,7 +417,7 @@ fn a_member_is_not_forced_if_its_cluster_calls_with_a_leader_or_a_longer_log() {
         let mut forcer = about_to_force("abc", listed, 9);
         assert!(listed == "a" || forcer.end_round(ELECTION_TIMEOUT, &lost).is_none());
         let mut question = forcer.question().0;
-        question.details.standing = Some(caller);
+        question.standing = Some(caller);
         forcer.answer(&question);
         assert_eq!(forcer.end_round(LISTENED, &lost), Some(expected));
     }
@@ -428,21 +426,17 @@ fn a_member_is_not_forced_if_its_cluster_calls_with_a_leader_or_a_longer_log() {
 #[test]
 fn old_data_count_as_lost_only_if_the_forcer_knows_what_became_of_their_member() {
     for (former_id, is_removed, is_forced) in [
-        (Some('b'.into()), false, true),
-        (Some('b'.into()), true, false),
-        (Some(7), true, true),
-        (Some(8), true, false),
-        (Some(8), false, false),
-        (None, false, false),
+        ('b'.into(), false, true),
+        ('b'.into(), true, false),
+        (7, true, true),
+        (8, true, false),
+        (8, false, false),
     ] {
         let mut answers = empty(&[("B", "b"), ("C", "c")], "abc");
-        answers[0].1 = Answer {
-            response: JoinResponse::HasOldData("b".into()),
-            details: Details {
-                former_id,
-                is_removed,
-                ..Details::default()
-            },
+        answers[0].1 = Answer::HasOldData {
+            name: "b".into(),
+            former_id,
+            is_removed,
         };
         let own = Standing {
             removed: vec![7],

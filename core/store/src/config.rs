@@ -14,8 +14,8 @@ use crate::storage::plan::Plan;
 pub struct MemberConfig {
     /// The member's id. It is never reused within the cluster.
     pub id: u64,
-    /// The highest cluster version that this member supports. This is [`crate::state::cluster::VERSION`], unless the
-    /// simulator is emulating an older release.
+    /// The highest cluster version that this member supports. This is [`crate::state::cluster::VERSION`], except in
+    /// tests of upgrades.
     pub version: u32,
     /// The id of this member's data directory. It is never 0.
     pub directory_id: u64,

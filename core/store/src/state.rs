@@ -257,7 +257,6 @@ impl State {
             Request::Txn(txn) => self.perform_txn(txn, changes, with_response),
             Request::Compact(compact) => {
                 let response = self.kv.compact(compact)?;
-                self.reduce_credit();
                 Ok(CommandResponse::Compact {
                     response,
                     physical: compact.physical,
@@ -303,7 +302,7 @@ impl State {
         changes: &mut Changes,
         with_response: bool,
     ) -> Result<CommandResponse, ApplyError> {
-        let mut work = self.entry_work();
+        let mut work = Work::for_entry();
         work.compared = self.compared.take();
         let response = self
             .kv
@@ -352,24 +351,17 @@ impl State {
         if !ids.contains(&0) && ids[0] != ids[1] {
             return Err(MembershipError::IdExists);
         }
-        let mut attributes = attributes.clone();
-        // Release 0.2.0 leaves these fields out until it knows the cluster version, and publishes them with its next entry.
-        if let Some(before) = self.members.get(&attributes.member_id)
-            && attributes.directory_id == 0
-        {
-            attributes.directory_id = before.directory_id;
-            attributes.backend_quota_bytes = before.backend_quota_bytes;
-            attributes.member_list.clone_from(&before.member_list);
-        }
         if self.cluster.history_id == 0 {
             self.cluster.history_id = attributes.directory_id;
         }
         let list = attributes.member_list.clone();
-        let before = self.members.insert(attributes.member_id, attributes);
+        let before = self
+            .members
+            .insert(attributes.member_id, attributes.clone());
         let is_changed = before.is_none_or(|it| it.member_list != list);
         self.cluster
             .update_desired_list(list, is_changed, &self.members, &self.learners);
-        self.raise_version();
+        self.cluster.raise_version(&self.members);
         self.update_limits();
         Ok(CommandResponse::MemberAnnounced)
     }
@@ -377,10 +369,8 @@ impl State {
     /// The survivor of a forced new cluster publishes its directory again, whichever it had before.
     fn begin_history(&mut self, history: &NewHistory) -> CommandResponse {
         self.cluster.history_id = history.id;
-        if let Some(fork) = &history.fork {
-            self.cluster.add_fork(Fork::clone(fork));
-        }
-        if history.fork.as_deref().is_none_or(Fork::is_force) {
+        self.cluster.add_fork(Fork::clone(&history.fork));
+        if history.fork.is_force() {
             for attributes in self.members.values_mut() {
                 attributes.directory_id = 0;
             }
@@ -437,7 +427,7 @@ impl State {
             Arc::make_mut(&mut self.removed).extend(ids);
             self.cluster.unchecked.retain(|id| !ids.contains(id));
             self.cluster.absent.retain(|id| !ids.contains(id));
-            self.raise_version();
+            self.cluster.raise_version(&self.members);
         }
     }
 

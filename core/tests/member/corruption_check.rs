@@ -239,7 +239,7 @@ impl Cluster {
         let leader = cluster.leader().expect("a leader");
         let attributes = MemberAttributes {
             member_id: leader,
-            version: metastore_core::state::cluster::OLDEST_VERSION,
+            version: metastore_core::state::cluster::VERSION,
             ..MemberAttributes::default()
         };
         let (token, command) = (1, Request::Publish(attributes).into());

@@ -2,7 +2,7 @@
 
 use super::*;
 use metastore_core::api::command::MemberAttributes;
-use metastore_core::api::join::{Intent, JoinRequest, JoinResponse, JoinVerdict, Obstacle};
+use metastore_core::api::join::{Answer, JoinVerdict, Obstacle, Question};
 use metastore_core::raft::message::Notice;
 use metastore_core::state::cluster::VERSION;
 
@@ -128,17 +128,16 @@ fn a_learner_in_trouble_does_not_keep_the_next_member_from_joining() {
     let mut cluster = with_learner(false);
     cluster.publish_list(3, 1, &[1, 2, 3]);
     cluster.pass(SECONDS);
-    let request = JoinRequest {
+    let request = Question {
         name: "m3".into(),
         peer_urls: vec!["http://127.0.0.1:3".into()],
         id: 3,
-        intent: Intent::Ask,
-        obstacle: None,
+        ..Question::default()
     };
     let verdict = |cluster: &Cluster| {
         let leader = &cluster.members[&1];
-        match leader.join_response(&request) {
-            JoinResponse::Member(_, verdict) => verdict,
+        match leader.answer(&request) {
+            Answer::Member { verdict, .. } => verdict,
             other => panic!("{other:?}"),
         }
     };

@@ -3,10 +3,8 @@
 use super::*;
 use metastore_core::api::command::MemberAttributes;
 use metastore_core::api::history::Fork;
-use metastore_core::api::join::{
-    ClusterDescription, Intent, JoinRequest, JoinResponse, JoinVerdict, Obstacle,
-};
-use metastore_core::api::standing::{Answer, Details, Question};
+use metastore_core::api::join::{Answer, JoinVerdict, Obstacle, Question};
+use metastore_core::api::standing::Standing;
 use metastore_core::state::cluster::VERSION;
 
 /// Returns member 1 after a force, and the answer of another forced member that has added it as a learner.
@@ -35,8 +33,8 @@ fn outranked_by(name: &str) -> (Cluster, Answer) {
     alone.initial_members.clear();
     cluster.start_with(alone);
     cluster.pass(Duration::from_secs(1));
-    let mut answer = cluster.members[&1].answer(&question(Details::default()));
-    let other = answer.details.standing.as_mut().expect("a standing");
+    let mut answer = cluster.members[&1].answer(&question(None));
+    let other = standing_in(&mut answer);
     std::mem::swap(&mut other.member, &mut other.forks[0].left[0]);
     other.members.push(other.member.clone());
     other.learners = vec![1];
@@ -44,21 +42,26 @@ fn outranked_by(name: &str) -> (Cluster, Answer) {
     (cluster, answer)
 }
 
-fn question(details: Details) -> Question {
-    let request = JoinRequest {
-        name: String::new(),
-        peer_urls: Vec::new(),
+/// A question of member 2.
+fn question(standing: Option<Standing>) -> Question {
+    Question {
         id: 2,
-        intent: Intent::Ask,
-        obstacle: None,
-    };
-    Question { request, details }
+        standing,
+        ..Question::default()
+    }
+}
+
+fn standing_in(answer: &mut Answer) -> &mut Standing {
+    match answer {
+        Answer::Member { standing, .. } => standing,
+        other => panic!("not the answer of a member: {other:?}"),
+    }
 }
 
 /// Gives member 1 this answer after a second, and returns whether it has then yielded.
 fn yields_to_unchanged(cluster: &mut Cluster, answer: &Answer) -> bool {
     cluster.pass(Duration::from_secs(1));
-    let other = answer.details.standing.as_ref().expect("a standing");
+    let other = answer.standing().expect("a standing");
     let input = Input::Answer {
         round: cluster.now.as_secs(),
         url: other.member.peer_urls[0].clone(),
@@ -72,17 +75,9 @@ fn yields_to_unchanged(cluster: &mut Cluster, answer: &Answer) -> bool {
 /// Like [`yields_to_unchanged`], but the other cluster has a quorum.
 fn yields_to(cluster: &mut Cluster, answer: &Answer) -> bool {
     let mut answer = answer.clone();
-    let other = answer.details.standing.as_mut().expect("a standing");
+    let other = standing_in(&mut answer);
     other.confirmed_reads = cluster.now.as_secs();
     yields_to_unchanged(cluster, &answer)
-}
-
-/// Gives member 1 this answer to its first round, and returns its outputs.
-fn outputs_after(cluster: &mut Cluster, url: String, answer: Answer) -> Vec<Output> {
-    let (round, answer) = (1, Some(answer.into()));
-    let member = cluster.members.get_mut(&1).expect("it runs");
-    member.handle(cluster.now, Input::Answer { round, url, answer });
-    std::iter::from_fn(|| member.poll_output()).collect()
 }
 
 #[test]
@@ -91,7 +86,7 @@ fn a_member_yields_only_to_a_claim_that_lasts() {
         let (mut cluster, mut answer) = outranked();
         assert!(!yields_to(&mut cluster, &answer));
         assert!(!yields_to(&mut cluster, &answer));
-        let rival = answer.details.standing.as_mut().expect("a standing");
+        let rival = standing_in(&mut answer);
         rival.has_yielded = rival_yields;
         assert_eq!(yields_to(&mut cluster, &answer), !rival_yields);
     }
@@ -100,25 +95,15 @@ fn a_member_yields_only_to_a_claim_that_lasts() {
 #[test]
 fn a_member_does_not_yield_to_the_claim_of_a_cluster_without_a_quorum() {
     let (mut cluster, mut answer) = outranked();
-    answer
-        .details
-        .standing
-        .as_mut()
-        .expect("a standing")
-        .confirmed_reads = 7;
+    standing_in(&mut answer).confirmed_reads = 7;
     assert!((0..20).all(|_| !yields_to_unchanged(&mut cluster, &answer)));
 }
 
 #[test]
 fn the_heartbeats_of_a_leader_without_a_quorum_are_no_evidence_of_one() {
-    let mut rival = question(outranked().1.details);
-    rival
-        .details
-        .standing
-        .as_mut()
-        .expect("a standing")
-        .history
-        .cluster_id += 1;
+    let mut other = standing_in(&mut outranked().1).clone();
+    other.history.cluster_id += 1;
+    let rival = question(Some(other));
     let mut cluster = Cluster::new(5);
     cluster.pass(Duration::from_secs(5));
     let leader = cluster.leader().expect("a leader");
@@ -126,11 +111,8 @@ fn the_heartbeats_of_a_leader_without_a_quorum_are_no_evidence_of_one() {
     let ask = |cluster: &mut Cluster| {
         cluster.handle(follower, Input::Question(rival.clone().into()));
         cluster.pass(Duration::from_millis(300));
-        let answer = cluster.members[&follower]
-            .answer(&rival)
-            .details
-            .standing
-            .expect("a standing");
+        let answer = cluster.members[&follower].answer(&rival);
+        let answer = answer.standing().expect("a standing");
         (answer.has_leader, answer.confirmed_reads)
     };
     assert_eq!(
@@ -152,8 +134,8 @@ fn removals_that_a_member_hears_of_before_it_knows_its_history_void_no_force() {
     // The first directory id that is published names the history.
     let history = 1;
     let [earlier, later] = [(3, 2), (2, 3)].map(|(member_id, left)| {
-        let mut answer = cluster.members[&member_id].answer(&question(Details::default()));
-        let other = answer.details.standing.as_mut().expect("a standing");
+        let mut answer = cluster.members[&member_id].answer(&question(None));
+        let other = standing_in(&mut answer);
         other.member.peer_urls = vec![format!("http://127.0.0.1:{member_id}")];
         (other.history.id, other.removed) = (10 * member_id, vec![left]);
         other.forks = vec![Fork {
@@ -205,63 +187,9 @@ fn a_member_that_a_force_has_left_is_told_of_its_removal_only_if_it_never_starte
         ("m2", JoinVerdict::Wait(Obstacle::ForeignData)),
         ("", JoinVerdict::Removed),
     ] {
-        let JoinResponse::Member(_, verdict) = outranked_by(name).1.response else {
+        let Answer::Member { verdict, .. } = outranked_by(name).1 else {
             panic!("a member answers")
         };
         assert_eq!(verdict, expected);
-    }
-}
-
-#[test]
-fn a_forced_member_reports_one_that_it_has_left_on_release_0_2_0() {
-    for (known_id, is_reported) in [(2, true), (7, false)] {
-        let (mut cluster, mut answer) = outranked_by("m2");
-        let left = answer.details.standing.take().expect("a standing").member;
-        let JoinResponse::Member(described, _) = &mut answer.response else {
-            panic!("a member answers")
-        };
-        described.members = [(known_id, left.peer_urls.clone())].into();
-        let url = left.peer_urls[0].clone();
-        let outputs = outputs_after(&mut cluster, url, answer);
-        let reports = |it| matches!(it, Output::Findings(it) if !it.unyielding.is_empty());
-        assert_eq!(outputs.into_iter().any(reports), is_reported);
-    }
-}
-
-#[test]
-fn a_removal_by_release_0_2_0_is_believed_only_if_it_cannot_be_a_force() {
-    for (kept, retires) in [(&[2, 7, 8][..], false), (&[2, 3], true)] {
-        let mut cluster = Cluster::new(3);
-        cluster.pass(Duration::from_secs(5));
-        cluster.members.clear();
-        let mut config = settings(1, 3, 9);
-        config.attributes = Some(MemberAttributes {
-            member_id: 1,
-            name: "m1".into(),
-            version: VERSION,
-            member_list: "m1=a,m2=b,m3=c".into(),
-            ..MemberAttributes::default()
-        });
-        let (id, url) = (
-            config.survey.cluster_id,
-            config.initial_members[&2][0].clone(),
-        );
-        cluster.start_with(config);
-        let members = kept.iter().map(|it| (*it, Vec::new())).collect();
-        let described = ClusterDescription {
-            id,
-            members,
-            is_initial: false,
-        };
-        let response = JoinResponse::Member(described, JoinVerdict::Removed);
-        let details = Details::default();
-        let answer = Answer { response, details };
-        let outputs = outputs_after(&mut cluster, url, answer);
-        assert_eq!(
-            outputs
-                .iter()
-                .any(|it| matches!(it, Output::Stop(Stop::Retired { .. }))),
-            retires
-        );
     }
 }

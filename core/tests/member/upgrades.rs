@@ -1,11 +1,15 @@
 //! The cluster version during upgrades and rollbacks.
 
+use metastore_proto::metastorepb::{Quotas, RateLimit};
+
 use super::*;
 use metastore_core::api::command::MemberAttributes;
-use metastore_core::state::cluster::{OLDEST_VERSION, VERSION};
+use metastore_core::api::validate::TxnLimits;
+use metastore_core::member::admission::{AdmissionError, AdmissionLimits, Operation, admit};
+use metastore_core::state::cluster::{TEST_VERSION, TEST_VERSION_USER, VERSION};
 
-const OLD: Option<u32> = Some(OLDEST_VERSION);
-const NEW: Option<u32> = Some(VERSION);
+const OLD: Option<u32> = Some(VERSION);
+const NEW: Option<u32> = Some(TEST_VERSION);
 const DOWN: Option<u32> = None;
 
 impl Cluster {
@@ -77,9 +81,39 @@ fn the_handshakes_of_strangers_do_not_hold_the_version_back() {
             from,
             directory: from,
             known: Directories::new(),
-            version: OLDEST_VERSION,
+            version: VERSION,
         };
         cluster.handle(1, handshake);
     }
     assert_eq!(cluster.run_releases([NEW; 3]), NEW);
+}
+
+#[test]
+fn no_member_admits_a_request_of_the_next_version_until_the_upgrade_is_complete() {
+    let limit = RateLimit {
+        user: TEST_VERSION_USER.into(),
+        calls_per_second: 1,
+    };
+    let command = Request::Quotas(Quotas {
+        users: vec![limit],
+        ..Quotas::default()
+    })
+    .into();
+    let limits = AdmissionLimits {
+        request_bytes_max: u64::MAX,
+        shape: TxnLimits::default(),
+    };
+    let mut cluster = Cluster::new(0);
+    for (releases, expected) in [
+        ([OLD; 3], Some(AdmissionError::NotCapable)),
+        ([NEW, NEW, OLD], Some(AdmissionError::NotCapable)),
+        ([NEW, NEW, DOWN], Some(AdmissionError::NotCapable)),
+        ([NEW; 3], None),
+    ] {
+        cluster.run_releases(releases);
+        for member in cluster.members.values() {
+            let admitted = admit(Operation::Command(&command), member.published(), &limits);
+            assert_eq!(admitted.err(), expected, "{releases:?}");
+        }
+    }
 }

@@ -37,14 +37,10 @@ pub mod yielded;
 ///            yielded        the cluster to which the member has yielded, if it has
 ///            replaced-*/    the files of a former member, which are never read or deleted
 /// ```
-///
-/// At first `version` and `identity` are above `member`; see [`layout`].
 #[derive(Debug)]
 pub struct DataDir<F = RealFiles> {
     files: Arc<F>,
     root: PathBuf,
-    /// The folder that had `version` when the directory was opened.
-    home: PathBuf,
     identity: Option<MemberIdentity>,
     /// The directory of the WAL, if it is a separate one.
     wal: Option<WalDir>,
@@ -146,7 +142,17 @@ pub enum DataDirError {
         /// The path.
         path: PathBuf,
     },
-    /// Another version of this program created it.
+    /// A release before 0.4 created it.
+    #[error(
+        "data directory {path}: a release before 0.4 wrote it, and this release cannot open it; nothing was changed. To move \
+         the data, start the old release on it and run `metastore snapshot save FILE`. Then stop all members, move their data \
+         directories and any --wal-dir aside, and run `metastore snapshot restore FILE` with this release for each member"
+    )]
+    OldRelease {
+        /// The path.
+        path: PathBuf,
+    },
+    /// A later release created it, or its `version` file is damaged.
     #[error(
         "data directory {path}: its layout has version {found:?} but this release reads version {LAYOUT_VERSION}; \
          start the release that created it, or copy the keys from that release into a new data directory (etcdctl \
@@ -169,9 +175,9 @@ pub enum DataDirError {
     },
     /// Another program created it, or its `version` file was deleted.
     #[error(
-        "data directory {path}: it has a `member` directory but no `version` file; if that file was deleted, write \
-         the line `{LAYOUT_VERSION}` to {version}. If `member` was copied from release 0.2.0, also copy `identity` and \
-         `version` from above it. If another program created the directory, give another path with --data-dir"
+        "data directory {path}: it has a `member` directory but no `version` file in it; if that file was deleted and \
+         release 0.4 or later wrote the data, write the line `{LAYOUT_VERSION}` to {version}. The data of an earlier release \
+         need that release. If another program created the directory, give another path with --data-dir"
     )]
     Foreign {
         /// The path.
@@ -247,6 +253,15 @@ impl DataDir {
         Self::open_in(Arc::new(RealFiles), root)
     }
 
+    /// Checks that the directory does not have the layout of another release, and changes nothing. A directory that is missing,
+    /// or that is etcd's, passes.
+    pub fn check_layout(root: &Path) -> Result<(), DataDirError> {
+        match root.is_dir() {
+            true => layout::has_version(&RealFiles, root).map(drop),
+            false => Ok(()),
+        }
+    }
+
     /// Pins the directories of the checkpoints and of the WAL for as long as this is open, and returns them in that order.
     /// It fails if another process uses the folder `member`.
     pub fn pin(&mut self) -> Result<[Arc<PinnedPath>; 2], DataDirError> {
@@ -319,18 +334,19 @@ impl<F: Files> DataDir<F> {
         let lock = lock(files, root)?;
         // Without the lock, another process could have created it meanwhile.
         check_owner(files, root)?;
-        let (home, member) = (layout::home(files, root)?, root.join(MEMBER_DIR));
-        let version = home.join(VERSION);
+        let member = root.join(MEMBER_DIR);
+        make_dir(files, &member)?;
+        let version = member.join(VERSION);
         if !exists(files, &version)? {
             write_atomically(files, &version, format!("{LAYOUT_VERSION}\n").as_bytes())
                 .map_err(|error| failed("write", &version, error))?;
         }
-        layout::note_wipe(files, root, &home)?;
+        layout::note_wipe(files, root)?;
         if layout::lacks_folders(files, root)? {
             // An earlier process may have ended before the name of the version was durable. Without it the folders are foreign.
-            sync_dir(files, &home)?;
+            sync_dir(files, &member)?;
         }
-        for dir in [&member, &root.join(WAL_DIR), &root.join(SNAP_DIR)] {
+        for dir in [&root.join(WAL_DIR), &root.join(SNAP_DIR)] {
             make_dir(files, dir)?;
         }
         for dir in [&member, root] {
@@ -340,7 +356,6 @@ impl<F: Files> DataDir<F> {
         Ok(DataDir {
             files: shared,
             root: root.to_owned(),
-            home,
             identity,
             wal: None,
             pins: Vec::new(),
@@ -421,10 +436,10 @@ impl<F: Files> DataDir<F> {
             directories::sync_names_to(files, dir)
                 .map_err(|error| failed("fsync the parent of", dir, error))?;
         }
-        layout::forget_wiped(files, &self.root, &self.home)?;
+        self.forget_wiped()?;
         // A former owner may have had the same id.
         self.forget_yielded()?;
-        let path = self.home.join(IDENTITY);
+        let path = self.member_dir().join(IDENTITY);
         let text = serde_json::to_vec_pretty(&identity).expect("two numbers and a string are JSON");
         write_atomically(files, &path, &text).map_err(|error| failed("write", &path, error))?;
         self.identity = Some(identity);
@@ -437,15 +452,14 @@ impl<F: Files> DataDir<F> {
         separate.unwrap_or_else(|| self.root.join(WAL_DIR))
     }
 
-    /// See [`layout::move_into_member`].
-    pub fn move_into_member(&mut self) -> Result<(), DataDirError> {
-        layout::move_into_member(&*self.files, &self.root)?;
-        self.home = self.root.join(MEMBER_DIR);
-        Ok(())
+    /// Durably sets aside the identity of a member whose data were deleted, if there is one. Call it before putting a checkpoint
+    /// into a directory without an owner, because that identity would then count again.
+    pub fn forget_wiped(&self) -> Result<(), DataDirError> {
+        layout::forget_wiped(&*self.files, &self.root)
     }
 
-    pub(crate) fn root(&self) -> &Path {
-        &self.root
+    fn member_dir(&self) -> PathBuf {
+        self.root.join(MEMBER_DIR)
     }
 
     /// The directory of the checkpoints.
@@ -482,7 +496,7 @@ fn lock(files: &impl Files, root: &Path) -> Result<Lock, DataDirError> {
 fn read_owner(files: &impl Files, root: &Path) -> Result<Option<MemberIdentity>, DataDirError> {
     match layout::is_wiped(files, root)? {
         true => Ok(None),
-        false => read_identity(files, &layout::home(files, root)?),
+        false => read_identity(files, &root.join(MEMBER_DIR)),
     }
 }
 
@@ -564,5 +578,6 @@ const WAL_LOCK: &str = "wal.lock";
 /// The checkpoint directory, relative to the data directory.
 pub const SNAP_DIR: &str = "member/snap";
 
-/// The version of the directory layout. The file formats are versioned separately.
-pub const LAYOUT_VERSION: u32 = 2;
+/// The version of the directory layout. The file formats are versioned separately. The releases before 0.4 have the
+/// versions 1 and 2.
+pub const LAYOUT_VERSION: u32 = 3;

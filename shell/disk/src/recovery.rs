@@ -1,7 +1,6 @@
 //! Recovers a member from its data directory by loading the newest checkpoint and the WAL records that follow it.
 
 mod long_wal;
-mod old_release;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -24,8 +23,6 @@ use crate::peer_directories;
 use crate::store::{StoreFiles, StoreOptions};
 use crate::wal_error::{REPLACE, WalError};
 use crate::wal_file::{TornSegment, Wal, WalOptions, interrupted_segment};
-
-pub use old_release::check_release;
 
 /// The recovered state, together with the open WAL.
 pub struct OpenedData<F: Files> {
@@ -94,16 +91,6 @@ pub enum RecoveryError {
     )]
     NoIdentity {
         /// The checkpoint.
-        path: PathBuf,
-    },
-    /// The cluster has never had the version of the oldest release that this one upgrades from.
-    #[error(
-        "data directory {path}: its cluster runs a release before 0.2.0, and this release upgrades only from 0.2.0 or later. \
-         Nothing was changed. Run release 0.2.0 on all members first, or save a snapshot with the old release and give it \
-         to `metastore snapshot restore`"
-    )]
-    OldRelease {
-        /// The data directory.
         path: PathBuf,
     },
     /// The checkpoint cannot be read.

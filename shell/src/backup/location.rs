@@ -111,11 +111,9 @@ impl Location {
         series.filter_map(unfinished).collect()
     }
 
-    /// Whether there is any backup, even one that only an earlier release can restore.
+    /// Whether there is any backup.
     pub(crate) async fn has_backups(&self) -> Result<bool> {
-        let paths = self.paths().await?;
-        let catalog = Catalog::new(&names::folders(&paths));
-        Ok(!catalog.series().is_empty() || paths.iter().any(|it| names::is_too_old(&it.0)))
+        Ok(!Catalog::new(&self.folders().await?).series().is_empty())
     }
 
     /// All files, with their sizes.

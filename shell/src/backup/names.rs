@@ -8,8 +8,8 @@
 //!
 //! `SERIES` is a random number. Release 0.2.0 may have added a hyphen and more.
 //!
-//! A compressed or encrypted file has the same name as a plain one. Release 0.2.0 skips names that it does not know, and
-//! would silently restore an older state. This way it fails.
+//! A compressed or encrypted file has the same name as a plain one. A reader skips names that it does not know, so one
+//! that lacks an encoding would otherwise restore an older state without an error.
 
 use std::collections::BTreeMap;
 
@@ -80,12 +80,6 @@ pub fn parse_object(name: &str) -> Option<Object> {
     [Object::Data(file), Object::Marker(file)]
         .into_iter()
         .find(|it| of_object(it) == name)
-}
-
-/// Whether this is the path of a backup from before release 0.2.0. Their names began with the time.
-pub(super) fn is_too_old(path: &str) -> bool {
-    let name = path.rsplit('/').next().unwrap_or(path);
-    NaiveDateTime::parse_and_remainder(name, TIME_FORMAT).is_ok()
 }
 
 /// The folder of a series, with a trailing slash.

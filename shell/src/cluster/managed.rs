@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use metastore_core::api::history::Position;
-use metastore_core::api::join::{ClusterDescription, JoinResponse, JoinVerdict, Obstacle};
-use metastore_core::api::standing::{Answer, Question, Standing};
+use metastore_core::api::join::{Answer, ClusterDescription, JoinVerdict, Obstacle, Question};
+use metastore_core::api::standing::Standing;
 use metastore_core::survey::forcer::{self, Forcer};
 use metastore_core::survey::joiner::{Decision, Joiner, Owner};
 use metastore_disk::data_dir::{DataDir, MemberIdentity};
@@ -159,7 +159,7 @@ async fn run_rounds(
             &own_urls(config),
         );
         let reported = waiting.0.filter(|_| waiting.1.elapsed() >= QUIET_WAIT);
-        question.request.obstacle = reported.filter(|it| it.is_known_to_all_releases());
+        question.obstacle = reported;
         let round = join::ask_all(
             (question, urls),
             dialer,
@@ -216,7 +216,7 @@ fn data_files(data: &DataDir) -> BTreeSet<PathBuf> {
 /// Whether the other answers are not worth a long wait. Only the leader can admit this process, however long its name takes to
 /// resolve.
 fn ends_round(answer: &Answer) -> bool {
-    matches!(answer.response, JoinResponse::Member(_, it) if it != JoinVerdict::Wait(Obstacle::LeaderIsSilent))
+    matches!(answer, Answer::Member { verdict, .. } if *verdict != JoinVerdict::Wait(Obstacle::LeaderIsSilent))
 }
 
 /// A location that cannot be listed may have backups.

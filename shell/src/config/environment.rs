@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::error::{ConfigError, SettingOrigin};
 use super::flag_table;
 use super::value::FlagValues;
+use crate::cluster::version;
 
 /// The prefixes of variables that set flags. Earlier ones override later ones.
 const PREFIXES: [&str; 2] = ["METASTORE_", "ETCD_"];
@@ -79,6 +80,7 @@ impl Environment {
                 is_set = true;
             }
         }
+        unknown.retain(|it| !version::reads_variable(it));
         for variable in unknown {
             let name = variable
                 .trim_start_matches("ETCD_")

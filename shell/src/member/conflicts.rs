@@ -99,12 +99,7 @@ impl Conflicts {
             what: format!("{} runs on a copy of the data directory of the member at {}, which is running too. They do not serve the same data.", self.name, it.escape_debug()),
             remedy: "Never give a client both endpoints. Stop this copy, or for a drill restart it once with `--force-new-cluster` and only itself in its list.".into(),
         });
-        let unyielding = findings.unyielding.iter().map(|(name, url)| Problem {
-            is_critical: true,
-            what: format!("{} was forced, but {} at {} still runs the old cluster. Its release does not yield, so that cluster acknowledges writes whenever it has a quorum.", self.name, name.escape_debug(), url.escape_debug()),
-            remedy: "Stop that member, or upgrade it so that it yields. Save any writes with `metastore snapshot export`, move its data directory aside, and let it join again.".into(),
-        });
-        let critical = serving.chain(unyielding).chain(refused).chain(original);
+        let critical = serving.chain(refused).chain(original);
         critical.chain(stopped).chain(callers).collect()
     }
 

@@ -15,7 +15,6 @@ use metastore_core::member::{Input, Member, Output, Report, Stop};
 use metastore_core::mvcc::View;
 use metastore_core::raft::disk_op::DiskOp;
 use metastore_core::state::checkpoint::BadMetadata;
-use metastore_core::state::cluster::VERSION;
 use metastore_core::state::published::Published;
 use metastore_core::storage::wal::Record;
 use metastore_disk::data_dir::yielded;
@@ -35,6 +34,7 @@ use super::waiter::Waiter;
 use super::wal_queue::WalQueue;
 use super::{space_alarm, wal_stall};
 use crate::auth::Tokens;
+use crate::cluster::version::supported_version;
 use crate::disk::checkpoint_thread::Job;
 use crate::disk::read_threads::ReadThreads;
 use crate::disk::troubles::Troubles;
@@ -148,7 +148,7 @@ impl Driver {
                 let _ = reader.send(self.member.state_view());
             }
             for (question, sender) in batch.questions {
-                self.membership_log.note_request(&question.request);
+                self.membership_log.note_request(&question);
                 let _ = sender.send(self.member.answer(&question));
             }
             let mut has_sent = false;
@@ -295,7 +295,7 @@ impl Driver {
 
     /// Makes a view the one that readers see.
     fn publish_view(&mut self, published: Arc<Published>) {
-        if published.cluster.version > VERSION {
+        if published.cluster.version > supported_version() {
             self.exit = Some(DriverExit::TooOld(published.cluster.version));
             return;
         }

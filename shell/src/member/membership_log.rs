@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use metastore_core::api::join::{JoinRequest, MemberList, Obstacle};
+use metastore_core::api::join::{MemberList, Obstacle, Question};
 use metastore_core::api::response::MemberInfo;
 use metastore_core::state::published::Published;
 use metastore_proto::metastorepb::MembershipEvent;
@@ -39,7 +39,7 @@ impl MembershipLog {
         problem.clone_into(&mut self.0.lock().list_problem);
     }
 
-    pub(super) fn note_request(&self, request: &JoinRequest) {
+    pub(super) fn note_request(&self, request: &Question) {
         let mut events = self.0.lock();
         // Without TLS, anybody can make up names.
         if let Some(obstacle) = request.obstacle

@@ -5,8 +5,8 @@ use std::future::poll_fn;
 use std::sync::Arc;
 use std::task::{Poll, Waker};
 
+use metastore_core::api::join::Question;
 use metastore_core::api::response::MemberInfo;
-use metastore_core::api::standing::Question;
 use metastore_core::member::DirectoryCheck;
 use metastore_core::raft::PeerMessage;
 

@@ -196,7 +196,7 @@ impl MemoryBudget {
     }
 }
 
-/// Release 0.2.0 gave the state `spare_bytes`, and such a state may now be charged five thirds as much.
+/// The floor of the budget for the state. It decides under small limits, and under those that count mappings.
 fn state_bytes_min(spare_bytes: u64) -> u64 {
     spare_bytes + spare_bytes * 2 / 3
 }

@@ -6,7 +6,6 @@ use std::fmt;
 use http::{HeaderMap, HeaderName, HeaderValue};
 use metastore_core::peers::sender::Impostor;
 use metastore_core::raft::PEER_PROTOCOL;
-use metastore_core::state::cluster::OLDEST_VERSION;
 use metastore_core::storage::directories::Directories;
 use tonic::Status;
 
@@ -18,7 +17,7 @@ pub(super) struct Handshake {
     pub(super) to: u64,
     /// The URLs at which the sender can be reached.
     pub(super) peer_urls: Vec<String>,
-    /// The id of the sender's process, or 0 for release 0.2.0.
+    /// The id of the sender's process.
     pub(super) process: u64,
     /// The id of the sender's data directory.
     pub(super) directory: u64,
@@ -37,7 +36,7 @@ pub(super) enum HandshakeError {
     NotAMember,
     /// The sender speaks another version of the protocol.
     Version { ours: u32, theirs: u32 },
-    /// The sender's release is older than 0.2.0.
+    /// The sender's release is older than 0.4.
     OldRelease,
     /// The sender belongs to another cluster.
     Cluster { ours: u64, theirs: u64 },
@@ -66,8 +65,10 @@ const DIRECTORY: HeaderName = HeaderName::from_static("metastore-directory");
 /// Pairs of a member id and a directory id, such as `2=20,3=30`.
 const KNOWN: HeaderName = HeaderName::from_static("metastore-known-directories");
 const ACK_DELAY: HeaderName = HeaderName::from_static("metastore-ack-delay-ms");
-/// Release 0.2.0 does not send it.
 const VERSION: HeaderName = HeaderName::from_static("metastore-supported-version");
+
+/// The protocol of release 0.4. No later release works with an earlier one.
+const FIRST_PROTOCOL: u32 = 4;
 
 /// The most pairs that are written and read. No real cluster has so many members.
 const KNOWN_MAX: usize = 64;
@@ -94,27 +95,19 @@ impl Handshake {
 
     /// Reads the headers of a sender that speaks this version of the protocol.
     pub(super) fn read(headers: &HeaderMap) -> Result<Self, HandshakeError> {
-        let theirs = u32::try_from(number(headers, &PROTOCOL)?).unwrap_or(u32::MAX);
-        if theirs != PEER_PROTOCOL {
-            let ours = PEER_PROTOCOL;
-            return Err(HandshakeError::Version { ours, theirs });
-        }
+        check_protocol(u32::try_from(number(headers, &PROTOCOL)?).unwrap_or(u32::MAX))?;
         let known = list(headers, &KNOWN).take(KNOWN_MAX).map(|pair| {
             let (member, id) = pair.split_once('=')?;
             Some((member.parse().ok()?, id.parse().ok().filter(|id| *id != 0)?))
         });
         Ok(Self {
             cluster_id: number(headers, &CLUSTER)?,
-            // Release 0.2.0 is the first to send it.
-            ack_delay_ms: number(headers, &ACK_DELAY).map_err(|_| HandshakeError::OldRelease)?,
+            ack_delay_ms: number(headers, &ACK_DELAY)?,
             from: number(headers, &FROM)?,
             to: number(headers, &TO)?,
             peer_urls: list(headers, &PEER_URLS).map(str::to_owned).collect(),
-            process: read_process(headers),
-            version: number(headers, &VERSION)
-                .ok()
-                .and_then(|it| it.try_into().ok())
-                .unwrap_or(OLDEST_VERSION),
+            process: number(headers, &PROCESS)?,
+            version: u32::try_from(number(headers, &VERSION)?).unwrap_or(u32::MAX),
             directory: Some(number(headers, &DIRECTORY)?)
                 .filter(|id| *id != 0)
                 .ok_or(HandshakeError::NotAMember)?,
@@ -142,6 +135,18 @@ impl Handshake {
             return Err(HandshakeError::SameId { ours: member_id });
         }
         Ok(())
+    }
+}
+
+/// Checks that a sender speaks this release's version of the protocol.
+pub(super) fn check_protocol(theirs: u32) -> Result<(), HandshakeError> {
+    match theirs {
+        PEER_PROTOCOL => Ok(()),
+        ..FIRST_PROTOCOL => Err(HandshakeError::OldRelease),
+        _ => Err(HandshakeError::Version {
+            ours: PEER_PROTOCOL,
+            theirs,
+        }),
     }
 }
 
@@ -215,7 +220,8 @@ impl fmt::Display for HandshakeError {
                  {member:x}`, then `member add`"
             ),
             Self::OldRelease => f.write_str(
-                "the sender runs a release before 0.2.0, and the receiver cannot work with it; upgrade all members to 0.2.0 first",
+                "the sender runs a release before 0.4, which cannot be in a cluster with the receiver; save a snapshot with the \
+                 old release, and restore all members from it with the new one",
             ),
             Self::Impostor {
                 member,
@@ -261,22 +267,17 @@ mod tests {
         let mut headers = HeaderMap::new();
         handshake().write(&mut headers);
         assert_eq!(Handshake::read(&headers), Ok(handshake()));
-        headers.remove(VERSION);
-        assert_eq!(
-            Handshake::read(&headers).map(|it| it.version),
-            Ok(OLDEST_VERSION)
-        );
     }
 
     #[test]
-    fn a_malformed_list_and_a_release_before_0_2_0_are_rejected() {
+    fn a_malformed_list_and_a_release_before_0_4_are_rejected() {
         let mut headers = HeaderMap::new();
         handshake().write(&mut headers);
         for malformed in ["3", "3=", "3=0", "x=30"] {
             headers.insert(KNOWN, HeaderValue::from_static(malformed));
             assert_eq!(Handshake::read(&headers), Err(HandshakeError::NotAMember));
         }
-        headers.remove(ACK_DELAY);
+        headers.insert(PROTOCOL, HeaderValue::from(3));
         assert_eq!(Handshake::read(&headers), Err(HandshakeError::OldRelease));
     }
 

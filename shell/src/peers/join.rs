@@ -11,17 +11,17 @@ use futures_util::stream::FuturesUnordered;
 use http::Request;
 use hyper::body::Incoming;
 use hyper::service::service_fn;
-use metastore_core::api::join::{Intent, JoinRequest};
+use metastore_core::api::join::{Answer, Intent, Question};
 use metastore_core::api::response::MemberInfo;
-use metastore_core::api::standing::{Answer, Details, Question};
 use metastore_core::peers::frame;
+use metastore_core::raft::PEER_PROTOCOL;
 use metastore_core::storage::codec;
 use metastore_proto::peer::JoinMessage;
-use prost::Message;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
-use tonic::Status;
+use tonic::{Code, Status};
 
+use super::handshake::check_protocol;
 use super::{Dialer, server, unary};
 use crate::config::{Config, Endpoint, Url};
 use crate::member::handle::MemberCall;
@@ -49,16 +49,19 @@ pub(crate) struct Round {
 /// Dials a URL, and asks the process there.
 pub(super) async fn ask(url: &str, question: &Question, dialer: &Dialer) -> anyhow::Result<Answer> {
     let message = JoinMessage {
-        encoded: codec::encode(&question.request),
-        details: question.details.encode_to_vec(),
+        protocol: PEER_PROTOCOL,
+        encoded: codec::encode(question),
     };
     let url = url.parse()?;
     let called = timeout(CALL_TIMEOUT, unary::call(&url, dialer, PATH, &message)).await?;
-    let message: JoinMessage = called.map_err(|it| anyhow::anyhow!("{}", it.message()))?;
-    Ok(Answer {
-        response: codec::decode(&message.encoded)?,
-        details: Details::decode(&*message.details)?,
-    })
+    let message: JoinMessage = called.map_err(|status| match status.code() {
+        Code::InvalidArgument => anyhow::anyhow!(
+            "it cannot read the question ({}); check that it runs release 0.4 or later",
+            status.message()
+        ),
+        _ => anyhow::anyhow!("{}", status.message()),
+    })?;
+    Ok(codec::decode(&message.encoded)?)
 }
 
 /// Asks all URLs concurrently. Once somebody has given an answer for which `is_enough`, those that stay silent for `patience`
@@ -107,27 +110,25 @@ pub(super) async fn serve(
     answer: impl AsyncFnOnce(Question) -> Result<Answer, Status>,
 ) -> Result<Bytes, Status> {
     let message: JoinMessage = unary::read_request(body, REQUEST_BYTES_MAX).await?;
-    let request: JoinRequest =
+    check_protocol(message.protocol)?;
+    let request: Question =
         codec::decode(&message.encoded).map_err(|it| Status::invalid_argument(it.to_string()))?;
-    let details = Details::decode(&*message.details)
-        .map_err(|it| Status::invalid_argument(it.to_string()))?;
     let only_asks =
-        request.intent == Intent::Ask && request.obstacle.is_none() && details.standing.is_some();
+        request.intent == Intent::Ask && request.obstacle.is_none() && request.standing.is_some();
     if !certificate.map_or(!is_required, |it| only_asks || is_valid_for(it, &request)) {
         return Err(Status::permission_denied(format!(
             "the peer certificate is not valid for the member {:?}; it must name the host of its peer URL, or have its name as the common name",
             request.name
         )));
     }
-    let Answer { response, details } = answer(Question { request, details }).await?;
     Ok(frame::encode(&JoinMessage {
-        encoded: codec::encode(&response),
-        details: details.encode_to_vec(),
+        protocol: PEER_PROTOCOL,
+        encoded: codec::encode(&answer(request).await?),
     }))
 }
 
 /// The leader checks that the name and the URLs belong together.
-fn is_valid_for(names: &Names, request: &JoinRequest) -> bool {
+fn is_valid_for(names: &Names, request: &Question) -> bool {
     let mut urls = request.peer_urls.iter().flat_map(|it| it.parse::<Url>());
     names.common_name == request.name
         || urls

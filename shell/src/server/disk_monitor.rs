@@ -8,12 +8,9 @@ use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::time::{Duration, Instant};
 
 use metastore_core::member::Input;
-use metastore_core::state::cluster::{MEMBER_FOLDER_SINCE, VERSION};
 use metastore_core::state::disk_quota::{DiskQuota, DiskSpace};
 use metastore_core::state::published::Published;
 use metastore_disk::data_dir::etcd::write_marker;
-use metastore_disk::data_dir::layout;
-use metastore_disk::files::RealFiles;
 use metastore_disk::store::Scrub;
 
 use super::options;
@@ -47,8 +44,7 @@ pub(super) fn spawn(
 ) -> io::Result<Sender<()>> {
     let (config, memory) = (&limit.config, limit.memory);
     let mut quota = DiskQuota::new(config.quota_backend_bytes, memory.disk_reserve_bytes());
-    let (mut unmarked, mut unmoved) =
-        (Some(config.data_dir.clone()), Some(config.data_dir.clone()));
+    let mut unmarked = Some(config.data_dir.clone());
     let (running, stopped) = channel();
     background::spawn("disk-monitor", move || {
         let (mut scrub, mut pass_at, mut has_warned) =
@@ -58,7 +54,6 @@ pub(super) fn spawn(
         loop {
             let published = Arc::clone(&member.published());
             mark(&mut unmarked, &published);
-            unmoved.take_if(|root| move_into_member(root, &published));
             follow_free_space(&member, &published, &dir, &mut quota);
             limit.follow(&member);
             if std::mem::replace(&mut log_room, quota.log_room(published.usage.bytes)) != log_room {
@@ -194,15 +189,6 @@ fn mark(unmarked: &mut Option<PathBuf>, published: &Published) {
     {
         tracing::warn!(%error, "cannot write member/snap/db, so installers may take this member for an empty one");
     }
-}
-
-/// Completes the folder `member` once no older release can return. Returns whether it has tried.
-pub(super) fn move_into_member(root: &Path, published: &Published) -> bool {
-    let is_due = (MEMBER_FOLDER_SINCE..=VERSION).contains(&published.cluster.version);
-    if is_due && let Err(error) = layout::move_into_member(&RealFiles, root) {
-        tracing::warn!(%error, "cannot move `identity` and `version` into `member`; until the next start, copy them with that folder");
-    }
-    is_due
 }
 
 /// The size of the file system of `dir`. Some network and FUSE file systems report none.

@@ -8,7 +8,6 @@ use metastore_core::api::command::MemberAttributes;
 use metastore_core::api::validate::TxnLimits;
 use metastore_core::config::{MemberConfig, MemberLimits, SurveyConfig};
 use metastore_core::member::admission::{AdmissionLimits, lease_ttl_seconds_min};
-use metastore_core::state::cluster::VERSION;
 use metastore_core::watch::HubConfig;
 use metastore_disk::data_dir::MemberIdentity;
 use metastore_disk::wal_file::WalOptions;
@@ -17,6 +16,7 @@ use super::Shared;
 use super::connections::ConnectionOptions;
 use crate::admission::RequestLimits;
 use crate::cluster::bootstrap::Bootstrap;
+use crate::cluster::version::supported_version;
 use crate::config::{AutoCompaction, Config, Url};
 use crate::dispatch::message_max;
 use crate::http::HttpAccess;
@@ -53,7 +53,7 @@ pub(super) fn member_settings(config: &Config, bootstrap: &Bootstrap) -> MemberC
     let random = RandomState::new();
     MemberConfig {
         id: bootstrap.identity.member_id,
-        version: VERSION,
+        version: supported_version(),
         directory_id: bootstrap.identity.directory_id(),
         attributes: Some(member_attributes(config, &bootstrap.identity)),
         initial_members: bootstrap.initial_members.clone(),
@@ -96,7 +96,7 @@ fn member_attributes(config: &Config, identity: &MemberIdentity) -> MemberAttrib
     let client_urls = config.advertise_client_urls.iter();
     MemberAttributes {
         member_id: identity.member_id,
-        version: VERSION,
+        version: supported_version(),
         name: config.name.clone(),
         client_urls: client_urls.map(Url::to_string).collect(),
         memory_quota_bytes: 0,

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use metastore_checkers::careless::MACHINES;
-use metastore_core::api::standing::{Answer, Question};
+use metastore_core::api::join::{Answer, Question};
 use metastore_core::member::Input;
 use metastore_core::peers::sender::KnownAddress;
 use metastore_core::raft::PeerMessage;

@@ -5,11 +5,11 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use metastore_core::api::error::{RequestError, SpaceError};
+use metastore_core::api::join::{Answer, Question};
 use metastore_core::api::lease::LeaseResponse;
 use metastore_core::api::lock::LockCallEnd;
 use metastore_core::api::request::ClientRequest;
 use metastore_core::api::response::ClientResponse;
-use metastore_core::api::standing::{Answer, Question};
 use metastore_core::member::{Input, Member, Output, Report, Stop};
 use metastore_core::raft::disk_op::DiskOp;
 use metastore_core::raft::{MessageKind, PeerMessage};

@@ -9,7 +9,7 @@ use madsim::time::sleep;
 use metastore_checkers::Failure;
 use metastore_core::api::command::MemberAttributes;
 use metastore_core::member::Input;
-use metastore_core::state::cluster::{OLDEST_VERSION, VERSION};
+use metastore_core::state::cluster::{TEST_VERSION, VERSION};
 use metastore_core::state::published::Published;
 
 use super::driver::Call;
@@ -29,6 +29,14 @@ pub(crate) struct Operator {
 }
 
 impl Cluster {
+    /// The cluster version of the newest release in this world. A world with two releases upgrades to an imaginary one.
+    pub(super) fn newest_version(&self) -> u32 {
+        match self.world.older_release_permille {
+            0 => VERSION,
+            _ => TEST_VERSION,
+        }
+    }
+
     /// Draws the release and the limits of a process. No limit is below the quota of the world.
     pub(super) fn draw_attributes(&self, id: u64, incarnation: u32) -> MemberAttributes {
         let (world, operator) = (&self.world, &self.operator);
@@ -65,8 +73,8 @@ impl Cluster {
             member_id: id,
             name: format!("m{id}"),
             version: match is_older {
-                true => OLDEST_VERSION,
-                false => VERSION,
+                true => VERSION,
+                false => self.newest_version(),
             },
             directory_id: self.disk(id).borrow().directory_id(),
             backend_quota_bytes,
@@ -123,17 +131,8 @@ impl Cluster {
     /// version. It then exits, as a server would, and is restarted with the current release.
     pub(super) fn knows_version(self: &Rc<Self>, process: &Process, published: &Published) -> bool {
         let (state, operator) = (&published.cluster, &self.operator);
-        let mut wrong = None;
-        if state.version < VERSION {
-            let fields = [
-                ("cluster.unchecked", !state.unchecked.is_empty()),
-                ("cluster.absent", !state.absent.is_empty()),
-            ];
-            let field = fields.into_iter().find(|it| it.1).map(|it| it.0);
-            let entry = || self.reference.borrow().describe(published.applied);
-            wrong =
-                field.map(|it| format!("{it} is set at version {}\n{}", state.version, entry()));
-        } else if !operator.has_current_version.replace(true) {
+        let newest = self.newest_version();
+        if state.version >= newest && !operator.has_current_version.replace(true) {
             let upgraded = operator.upgraded.borrow();
             // A member that starts for the first time may publish its release just after the version has risen.
             let before = process.published.borrow();
@@ -144,17 +143,15 @@ impl Cluster {
             let stays = |id| published.committed_members.iter().any(|it| it.id == id);
             let all = BTreeSet::from_iter(started.map(|it| it.id).filter(|id| stays(*id)));
             if !upgraded.iter().any(|it| it.is_superset(&all)) {
-                wrong = Some(format!(
-                    "version {VERSION}, and {all:?} never had that release together"
-                ));
+                let details = format!(
+                    "m{} has version {newest}, and {all:?} never had that release together",
+                    process.id
+                );
+                self.fail(Failure::new("releases", details));
             }
             let is_upgrade = self.world.older_release_permille > 0 && self.faults_enabled.get();
             self.sometimes
                 .saw_if(is_upgrade, Situation::UpgradedUnderFaults);
-        }
-        if let Some(wrong) = wrong {
-            let details = format!("m{} has what an older release lacks: {wrong}", process.id);
-            self.fail(Failure::new("releases", details));
         }
         let is_too_old = state.version > process.version;
         if is_too_old {
@@ -173,7 +170,10 @@ impl Cluster {
     pub(crate) async fn finish_upgrade(self: &Rc<Self>) {
         let nodes = self.nodes.borrow().all();
         for id in nodes {
-            if self.process(id).is_some_and(|it| it.version < VERSION) {
+            if self
+                .process(id)
+                .is_some_and(|it| it.version < self.newest_version())
+            {
                 self.crash(id, "for its upgrade", Duration::from_millis(10));
                 sleep(Duration::from_millis(500)).await;
             }
@@ -196,10 +196,10 @@ impl Cluster {
     }
 
     fn compare_attributes(&self, published: &Published) -> Result<(), Failure> {
-        let version = published.cluster.version;
-        if version != VERSION {
+        let (version, newest) = (published.cluster.version, self.newest_version());
+        if version != newest {
             let details =
-                format!("all members have version {VERSION}, and the cluster has {version}");
+                format!("all members have version {newest}, and the cluster has {version}");
             return Err(Failure::new("liveness", details));
         }
         let mut processes = published

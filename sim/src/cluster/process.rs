@@ -8,9 +8,8 @@ use std::time::Duration;
 
 use madsim::task::spawn_local;
 use metastore_core::api::error::RequestError;
-use metastore_core::api::join::ClusterDescription;
+use metastore_core::api::join::{ClusterDescription, Question};
 use metastore_core::api::response::ClientResponse;
-use metastore_core::api::standing::Question;
 use metastore_core::config::AutoCompaction;
 use metastore_core::config::MemberConfig;
 use metastore_core::config::ValueConfig;
@@ -242,7 +241,9 @@ impl Cluster {
         let publishes = !self.quiescent.get() || incarnation == 1;
         let attributes = publishes.then(|| self.draw_attributes(id, incarnation));
         let mut settings = MemberConfig {
-            version: attributes.as_ref().map_or(VERSION, |it| it.version),
+            version: attributes
+                .as_ref()
+                .map_or(self.newest_version(), |it| it.version),
             attributes,
             // As on a server, a member with a log has to find out by itself who has joined while it was down.
             known_members: match self.disk(id).borrow().last_index() {

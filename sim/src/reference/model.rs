@@ -54,10 +54,6 @@ impl Model {
             _ if self.kv.revision() > revision => self.sizes.add_revision(&self.kv),
             _ => {}
         }
-        if matches!(command.request(), Request::Compact(_)) && outcome.is_ok() {
-            self.cluster.memory_credit_bytes =
-                self.needed_credit().min(self.cluster.memory_credit_bytes);
-        }
         self.end_alarms();
         outcome
     }
@@ -65,7 +61,7 @@ impl Model {
     /// Applies a membership. Nothing changes for the members that stay, except their URLs and roles.
     pub(super) fn change_membership(&mut self, membership: &Configuration) {
         let ids: Vec<u64> = self.members.iter().map(|it| it.id).collect();
-        let is_unchecked = |id: &&u64| self.cluster.version >= 7 && !ids.contains(id);
+        let is_unchecked = |id: &&u64| self.cluster.version > 0 && !ids.contains(id);
         let added = Vec::from_iter(membership.members.keys().filter(is_unchecked));
         self.cluster.unchecked.extend(added);
         self.cluster
@@ -289,9 +285,6 @@ impl Model {
             (member.name, member.client_urls) = (published.name, published.client_urls);
         }
         let oldest = self.attributes.values().map(|it| it.version).min();
-        if (6..10).contains(&self.cluster.version) && oldest >= Some(10) {
-            self.cluster.memory_credit_bytes = self.needed_credit();
-        }
         self.cluster.version = self.cluster.version.max(oldest.unwrap_or(0));
     }
 

@@ -60,10 +60,7 @@ fn of_change(change: &Event, compacted: i64) -> Retained<'_> {
 #[derive(Clone, Default)]
 pub(super) struct Sizes {
     pub(super) records: u64,
-    pub(super) indexes: u64,
-    /// What values of more than 256 bytes take beyond 32 bytes each.
-    pub(super) evictable: u64,
-    /// The memory of the puts and their keys from cluster version 10 on, and that of a tombstone for each key.
+    /// The memory of the puts and their keys, and that of a tombstone for each key.
     pub(super) taken: u64,
     pub(super) tombstones: u64,
     /// The records under each prefix that has a quota.
@@ -126,10 +123,6 @@ impl Sizes {
     fn add(&mut self, model: &Model, record: &Retained<'_>) {
         self.add_memory(model, record);
         self.records += record.bytes();
-        self.evictable += Some(record.kv.value.len() as u64)
-            .filter(|it| *it > 256)
-            .map_or(0, |it| it - 32);
-        self.indexes += 48 + if record.replaced.is_none() { 144 } else { 0 };
         for (_, bytes) in self
             .prefixes
             .iter_mut()

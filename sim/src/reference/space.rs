@@ -8,6 +8,7 @@ use metastore_core::api::error::{AuthError, PrefixFull, SpaceError};
 use metastore_core::api::key::KeyRange;
 use metastore_core::auth::Access;
 use metastore_core::member::admission::{Admission, AdmissionError, AdmissionLimits, Operation};
+use metastore_core::state::cluster::{TEST_VERSION, TEST_VERSION_USER, VERSION};
 use metastore_core::state::published::Published;
 use metastore_core::state::quota::{Limit, Limits, Usage};
 use metastore_model::{Error, validate};
@@ -40,10 +41,7 @@ impl Model {
         let absent = &self.cluster.absent;
         let present = || voters().filter(|it| !absent.contains(&it.member_id));
         let quorum = (present().count() + absent.len()) / 2 + 1;
-        let spared = match self.cluster.version >= 8 {
-            true => present().count().saturating_sub(quorum),
-            false => 0,
-        };
+        let spared = present().count().saturating_sub(quorum);
         let of_quorum = |bytes: fn(&MemberAttributes) -> u64| {
             let quotas = BTreeSet::from_iter(present().map(|it| (bytes(it), it.member_id)));
             quotas.into_iter().filter(|it| it.0 > 0).nth(spared)
@@ -63,37 +61,12 @@ impl Model {
     }
 
     pub(crate) fn usage(&self) -> Usage {
-        let (old, new) = self.memory_charges();
-        Usage {
-            bytes: self.sizes.records + 64 * self.leases.len() as u64,
-            memory_bytes: match self.cluster.version {
-                10.. => new.saturating_sub(self.cluster.memory_credit_bytes),
-                _ => old,
-            },
-        }
-    }
-
-    /// What keeps the charge for memory within five thirds of that below cluster version 10.
-    pub(super) fn needed_credit(&self) -> u64 {
-        let (old, new) = self.memory_charges();
-        new.saturating_sub(old * 5 / 3)
-    }
-
-    /// The charges below cluster version 10, and from it on.
-    fn memory_charges(&self) -> (u64, u64) {
-        let revisions = (self.kv.revision() - self.kv.compact_revision().max(1)).unsigned_abs();
         let (sizes, leases) = (&self.sizes, self.leases.len() as u64);
-        let (overhead, evicts) = (sizes.indexes + 64 * revisions, self.cluster.version > 0);
-        let keys = if evicts {
-            sizes.records - sizes.evictable + overhead - (overhead / 2).min(sizes.evictable / 48)
-        } else {
-            sizes.records + overhead
-        };
         let taken = sizes.taken + 424 * leases;
-        (
-            keys + 256 * leases,
-            taken.max((taken + sizes.tombstones) * 5 / 7),
-        )
+        Usage {
+            bytes: sizes.records + 64 * leases,
+            memory_bytes: taken.max((taken + sizes.tombstones) * 5 / 7),
+        }
     }
 
     pub(super) fn space(&self, limits: Limits) -> Space<'_> {
@@ -101,8 +74,8 @@ impl Model {
     }
 
     /// Compares the verdicts on a command in a store that has this state, but is filled to the edge of a quota. Runs
-    /// reach neither quotas of real sizes nor the exact byte at which a rule begins to apply. They also hardly meet
-    /// the cluster version 0.
+    /// reach neither quotas of real sizes nor the exact byte at which a rule begins to apply. It also tries
+    /// the command at a random cluster version.
     pub(crate) fn check_edge(
         &self,
         published: &Published,
@@ -110,7 +83,7 @@ impl Model {
         rng: &mut Rng,
     ) -> Result<(), String> {
         let mut cluster = published.cluster.clone();
-        cluster.version = [0, 6][rng.index(2)];
+        cluster.version = [0, VERSION, TEST_VERSION][rng.index(3)];
         let is_known = cluster.version >= version_needed(command.request());
         same(
             &format!("version {} supports it", cluster.version),
@@ -329,12 +302,7 @@ impl Space<'_> {
             .count() as u64;
         let fits =
             |limit: Option<Limit>, bytes| limit.is_none_or(|it| leases * bytes <= it.bytes / 8);
-        let memory = if self.model.cluster.version >= 10 {
-            424
-        } else {
-            256
-        };
-        match owner.is_none() || fits(self.limits.backend, 64) && fits(self.limits.memory, memory) {
+        match owner.is_none() || fits(self.limits.backend, 64) && fits(self.limits.memory, 424) {
             true => Ok(()),
             false => Err(SpaceError::Leases),
         }
@@ -456,7 +424,9 @@ impl Space<'_> {
 /// The lowest cluster version at which all members know a request.
 fn version_needed(request: &Request) -> u32 {
     match request {
-        Request::Auth(_) | Request::Login(_) | Request::Alarm(_) | Request::Quotas(_) => 6,
+        Request::Quotas(change) if change.users.iter().any(|it| it.user == TEST_VERSION_USER) => {
+            TEST_VERSION
+        }
         _ => 0,
     }
 }

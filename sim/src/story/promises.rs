@@ -45,7 +45,7 @@ const PROMISES: &[(&str, &str)] = &[
     ("one-history", "A revision means the same changes on every member, for ever."),
     ("quorum", "An entry is applied only when it is on the disks of a quorum."),
     ("reference", "Every request is admitted, applied and answered as the model of the store says."),
-    ("releases", "Members of two releases work together: nothing new is used until all are upgraded."),
+    ("releases", "Members of two releases work together: the cluster version rises only once all are upgraded."),
     ("space", "No write takes the store or a prefix beyond its quota, and a full store can always be emptied."),
     ("records", "Each version of a key follows from the one before."),
     ("connections", "Messages to a member arrive in order and without gaps, or are returned to their sender."),

@@ -1,5 +1,5 @@
 //! Tests that pin the exact bytes of everything that is stored or sent. If a layout changed, a member could no
-//! longer read its disk or talk to members of release 0.2.0.
+//! longer read its disk or talk to members of an earlier release.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
@@ -185,6 +185,9 @@ fn layout_of_forwarded_requests() {
     assert_eq!(hex(&Forwarded::NoReadIndex), "04");
     assert_eq!(hex(&Forwarded::LeadershipCheck { term: 5 }), "0505");
     assert_eq!(hex(&Forwarded::LeadershipConfirmed { term: 5 }), "0605");
+    assert_eq!(hex(&Forwarded::LeadershipOffer { term: 5 }), "0d05");
+    assert_eq!(hex(&Forwarded::LeadershipAccepted { term: 5 }), "0e05");
+    assert_eq!(hex(&Forwarded::WalStalled { term: 5 }), "0f05");
     let change = Forwarded::Change {
         term: 5,
         change: MembershipChange::Promote { id: 2 },

@@ -1,6 +1,5 @@
 //! Publishes this member's attributes through the raft log: at every start, and again whenever the replicated copy
-//! differs from the configuration. The two can differ after the cluster version rises, because some fields must not be
-//! sent at lower versions.
+//! differs from the configuration. The two differ after a limit has changed, and during an upgrade.
 //!
 //! The cluster version follows the published versions, but a member that has been rolled back votes and acknowledges entries
 //! before it can publish its lower one. So a member publishes a higher version than the cluster's only while the handshakes
@@ -76,13 +75,10 @@ impl AttributePublisher {
         if published == Some(own) && state.cluster().version >= own.version {
             return None;
         }
-        let mut known = own.at_version(state.cluster().version);
-        known.version = own.version.min(self.version_of_peers(cx, state));
-        // Until this member has caught up, the cluster version may be higher than it knows. The room on its disk would
-        // then become a limit for all members, and it could not take that back after dropping out.
-        if !self.has_applied {
-            known.backend_quota_bytes = own.backend_quota_bytes;
-        }
+        let known = MemberAttributes {
+            version: own.version.min(self.version_of_peers(cx, state)),
+            ..own.clone()
+        };
         Some(known).filter(|it| published != Some(it))
     }
 

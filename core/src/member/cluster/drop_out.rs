@@ -17,7 +17,7 @@ use crate::member::storage::checkpoints::Checkpoints;
 use crate::raft::message::Outlook;
 use crate::raft::snapshot_send::Chunk;
 use crate::state::disk_quota::{DiskRoom, NO_PUTS_QUOTA_BYTES};
-use crate::state::quota::{Limit, Limits, QUORUM_ROOM_SINCE, Usage};
+use crate::state::quota::{Limit, Limits, Usage};
 
 /// A leader hands over at most once in so many election timeouts if its successor may be no better.
 const PAUSE_TIMEOUTS: u32 = 60;
@@ -131,14 +131,13 @@ impl DropOut {
         // A full disk also fails, so a shortage is the better explanation.
         let shortage = self.shortage(cx);
         self.trouble = shortage.filter(|_| !self.has_lost_files()).or(fault);
-        let is_fault_pressing = self.knows_quorum_rule(cx)
-            && match fault {
-                None | Some(Trouble::Missing(_)) => false,
-                Some(Trouble::Fails(_) | Trouble::Hangs(_)) => {
-                    is_hung || self.needs_snapshot_at.is_some() || checkpoints.are_overdue(cx)
-                }
-                Some(_) => true,
-            };
+        let is_fault_pressing = match fault {
+            None | Some(Trouble::Missing(_)) => false,
+            Some(Trouble::Fails(_) | Trouble::Hangs(_)) => {
+                is_hung || self.needs_snapshot_at.is_some() || checkpoints.are_overdue(cx)
+            }
+            Some(_) => true,
+        };
         let is_pressing = is_fault_pressing || shortage.is_some() || self.has_lost_files();
         self.is_out = is_pressing
             && self.outlook.is_some_and(|(it, _)| {
@@ -245,8 +244,6 @@ impl DropOut {
         let may_try = self.handed_over_at.is_none_or(|at| cx.now >= at + pause);
         match self.trouble {
             None => may_try && self.is_apply_stalled(cx),
-            // No notice would say that the others have the same trouble.
-            Some(_) if !may_try && !has_quorum_rule(cx) => false,
             Some(_) => self.fault.is_some() || self.gains_by_leaving(cx, cx.published.limits),
         }
     }
@@ -256,12 +253,6 @@ impl DropOut {
     fn may_be_replaced(&self, cx: &Context) -> bool {
         let time = (cx.config.election_timeout * SPARED_TIMEOUTS).max(SPARED_TIME_MIN);
         !cx.config.survey.has_wal_dir && self.spared_since.is_some_and(|at| cx.now >= at + time)
-    }
-
-    /// Whether this member knows that all members understand notices. A new member may get into trouble before it has
-    /// applied the cluster version, and an outlook then proves that version.
-    fn knows_quorum_rule(&self, cx: &Context) -> bool {
-        has_quorum_rule(cx) || self.outlook.is_some()
     }
 
     fn is_apply_stalled(&self, cx: &Context) -> bool {
@@ -280,11 +271,6 @@ impl DropOut {
 /// The wait of apply after which a leader hands over. If the other disks are as slow, their notices have arrived by then.
 fn stall_time(cx: &Context) -> Duration {
     cx.config.election_timeout * 5 / 4
-}
-
-/// Whether all members understand notices and outlooks.
-fn has_quorum_rule(cx: &Context) -> bool {
-    cx.state_machine.borrow().state.cluster().version >= QUORUM_ROOM_SINCE
 }
 
 /// The trouble is part of the next view, so it follows the state and not the last view.

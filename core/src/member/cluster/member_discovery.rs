@@ -268,8 +268,8 @@ impl MemberDiscovery {
     }
 
     /// Whether this member was removed. A leader that removes itself hands over first. Replies from peers count only
-    /// while there is no leader and no sign of a fork: a member that release 0.2.0 has forced reports all others as removed,
-    /// although they may have writes that it lacks.
+    /// while there is no leader and no sign of a fork: another history with this cluster's id may have removed this member,
+    /// although it has writes which that history lacks.
     pub(crate) fn is_removed(
         &self,
         cx: &Context,

@@ -11,10 +11,11 @@ use std::time::Duration;
 use super::drop_out::quorum::{is_sound, notice_of};
 use super::member_discovery::{is_removed, left_member};
 use crate::api::join::{
-    ClusterDescription, Intent, JoinRequest, JoinResponse, JoinVerdict, MemberList, Obstacle,
+    Answer, ClusterDescription, Intent, JoinVerdict, MemberList, Obstacle, Question,
 };
 use crate::api::membership::MembershipChange;
 use crate::api::response::MemberInfo;
+use crate::api::standing::Standing;
 use crate::member::context::Context;
 use crate::quorum::is_majority;
 
@@ -57,8 +58,8 @@ impl Reconciler {
         self.joining = None;
     }
 
-    /// The committed members, and what the sender of a request is to them.
-    pub(crate) fn response(&self, cx: &Context, request: &JoinRequest) -> JoinResponse {
+    /// Answers with the committed members, what the sender of the question is to them, and this member's standing.
+    pub(crate) fn answer(&self, cx: &Context, request: &Question, own: Standing) -> Answer {
         let applied = *cx.state_machine.borrow().membership.log_id();
         let cluster = ClusterDescription {
             id: cx.config.survey.cluster_id,
@@ -67,14 +68,18 @@ impl Reconciler {
                 .collect(),
             is_initial: applied.is_none_or(|it| it.index() == 0),
         };
-        JoinResponse::Member(cluster, self.verdict(cx, request))
+        Answer::Member {
+            cluster,
+            verdict: self.verdict(cx, request),
+            standing: own.into(),
+        }
     }
 
     /// Returns the change that a request asks for, if it is still allowed.
     pub(crate) fn handle_request(
         &mut self,
         cx: &Context,
-        request: JoinRequest,
+        request: Question,
     ) -> Option<MembershipChange> {
         let change = match (request.intent, self.verdict(cx, &request)) {
             (Intent::Replace(id), JoinVerdict::MayReplace(former)) if id == former => {
@@ -94,8 +99,8 @@ impl Reconciler {
         Some(change)
     }
 
-    fn verdict(&self, cx: &Context, request: &JoinRequest) -> JoinVerdict {
-        // Release 0.2.0 would give up its data if it were told that it is removed. A member without a name never had any.
+    fn verdict(&self, cx: &Context, request: &Question) -> JoinVerdict {
+        // A member that a force has left must not give up its data, as a removed one does. One without a name never had any.
         if left_member(cx, request.id).is_some_and(|it| !it.name.is_empty()) {
             JoinVerdict::Wait(Obstacle::ForeignData)
         } else if request.id == 0 || is_removed(cx, request.id) {
@@ -107,7 +112,7 @@ impl Reconciler {
         }
     }
 
-    fn admit(&self, cx: &Context, request: &JoinRequest) -> Result<JoinVerdict, Obstacle> {
+    fn admit(&self, cx: &Context, request: &Question) -> Result<JoinVerdict, Obstacle> {
         let require = |holds: bool, otherwise| holds.then_some(()).ok_or(otherwise);
         let (list, name) = (desired(cx), request.name.as_str());
         require(cx.leader().is_some(), Obstacle::NoQuorum)?;

@@ -17,12 +17,10 @@ use std::time::Duration;
 
 use self::refusals::Refusals;
 use self::standing::{checksums_of, own_list, standing};
-use crate::api::command::{NewHistory, Request};
+use crate::api::command::NewHistory;
 use crate::api::history::Fork;
-use crate::api::join::{
-    ClusterDescription, Intent, JoinRequest, JoinResponse, JoinVerdict, MemberList,
-};
-use crate::api::standing::{Answer, Details, Findings, Question, Rival, Standing, Yielded};
+use crate::api::join::{Answer, ClusterDescription, JoinVerdict, MemberList, Question};
+use crate::api::standing::{Findings, Rival, Standing, Yielded};
 use crate::member::Output;
 use crate::member::context::Context;
 use crate::survey::{
@@ -48,8 +46,6 @@ pub(crate) struct Survey {
     began: Option<Duration>,
     /// The members of other histories by URL, each with the round in which it answered.
     rivals: BTreeMap<String, (u64, Standing)>,
-    /// The members that a force has left and that run release 0.2.0, by URL, each with the round of its answer and its name.
-    unyielding: BTreeMap<String, (u64, String)>,
     /// The URLs of those that have the better claim, each with the time and the [`Standing::confirmed_reads`] of the first
     /// answer that showed it.
     outranked: BTreeMap<String, (Duration, u64)>,
@@ -92,7 +88,6 @@ impl Survey {
             round: 0,
             began: None,
             rivals: BTreeMap::new(),
-            unyielding: BTreeMap::new(),
             outranked: BTreeMap::new(),
             callers: Vec::new(),
             hinted: BTreeSet::new(),
@@ -164,7 +159,6 @@ impl Survey {
         let known = BTreeSet::from_iter(addresses(cx, &own).map(|it| it.1));
         self.rivals
             .retain(|url, (asked, _)| is_recent(*asked) && known.contains(&**url));
-        self.unyielding.retain(|_, (asked, _)| is_recent(*asked));
         self.outranked
             .retain(|url, _| self.rivals.contains_key(url));
         if !self.rivals.values().any(|it| it.1.has_leader) {
@@ -263,26 +257,24 @@ impl Survey {
             return None;
         }
         self.rivals.remove(&url);
-        self.unyielding.remove(&url);
         self.original.take_if(|it| it.1 == url);
         let was_awaited = self.awaited.remove(&url);
-        let Answer { response, details } = answer?;
-        let JoinResponse::Member(cluster, verdict) = response else {
+        let Answer::Member {
+            cluster,
+            verdict,
+            standing,
+        } = answer?
+        else {
             return None;
         };
         let mut own = self.standing(cx);
         own.removed.extend(&self.missed_removals);
         own.removed.extend(&own.unapplied_removals);
-        let Some(other) = details.standing else {
-            let is_same = self.handle_old_release(&own, (round, url), &cluster);
-            let is_removed = verdict == JoinVerdict::Removed && !own.has_yielded && is_same;
-            return (is_removed && retires(cx, &own)).then_some(Action::Retire(cluster.id));
-        };
+        let other = *standing;
         if !addresses(cx, &own).any(|it| it.1 == url && other.member.is(it)) {
             return None;
         }
-        self.refusals
-            .handle_answer(other.member.id, &own, Some(&other));
+        self.refusals.handle_answer(&own, &other);
         if !own.history.differs_from(other.history) {
             return self.handle_own_history(cx, (&own, &other), (round, url), (cluster, verdict));
         }
@@ -334,32 +326,6 @@ impl Survey {
             JoinVerdict::Removed => retires(cx, own).then_some(Action::Retire(cluster.id)),
             _ => Some(Action::Learn(other.applied, cluster.members)),
         })
-    }
-
-    /// Takes an answer of release 0.2.0, which names neither itself nor its history. Returns whether it is of this history.
-    fn handle_old_release(
-        &mut self,
-        own: &Standing,
-        (round, url): (u64, String),
-        cluster: &ClusterDescription,
-    ) -> bool {
-        for member in own.members.iter().filter(|it| it.peer_urls.contains(&url)) {
-            self.refusals.handle_answer(member.id, own, None);
-        }
-        let mut left = own.forks.iter().flat_map(|it| &it.left);
-        if let Some(left) =
-            left.find(|it| it.is(("", &url)) && cluster.members.contains_key(&it.id))
-            && cluster.id == own.history.cluster_id
-            && !own.members.iter().any(|it| it.is(("", &url)))
-        {
-            self.unyielding.insert(url, (round, left.name.clone()));
-        }
-        // After a force it calls all others removed, although they may have later writes. A force keeps only one member.
-        let kept = own
-            .members
-            .iter()
-            .filter(|it| cluster.members.contains_key(&it.id));
-        cluster.id == own.history.cluster_id && kept.count() > 1
     }
 
     /// Notes the removals that a member of this history knows of. Returns whether they void the force to which this member
@@ -432,15 +398,11 @@ impl Survey {
             let found = self.callers.iter().filter(move |it| it.2 == serves);
             found.map(|it| it.1.clone())
         };
-        let unyielding = self.unyielding.iter();
         let members = cx.published.members.iter();
         let refused = members.filter(|it| self.refusals.contains(it.id));
         let findings = Findings {
             yielded: self.yielded.clone(),
             serving: rivals(true).chain(callers(true)).collect(),
-            unyielding: unyielding
-                .map(|(url, it)| (it.1.clone(), url.clone()))
-                .collect(),
             stopped: rivals(false).collect(),
             callers: callers(false).collect(),
             refused_leaders: refused.map(|it| it.name.clone()).collect(),
@@ -460,16 +422,6 @@ fn judge_rollback(cx: &Context, own: &Standing, (url, other): (&str, &Standing))
         return None;
     }
     let newest = newest_membership(cx);
-    let yields = || {
-        Action::Yield(Yielded {
-            member_id: cx.id,
-            to: rival(url, other),
-            by_force: false,
-            forced_member: 0,
-            may_have_writes: true,
-            ignores_force: false,
-        })
-    };
     if cx.is_leader() && newest < other.membership_index {
         // Usually this leader has been deposed, and the entry never commits. If it does, its quorum has missed a committed
         // membership, and the new id lets the rules for two histories decide.
@@ -478,22 +430,25 @@ fn judge_rollback(cx: &Context, own: &Standing, (url, other): (&str, &Standing))
             missed_membership: other.membership_index,
             ..Fork::default()
         };
-        let history = NewHistory {
+        return Some(Action::Propose(NewHistory {
             id: (cx.config.seed ^ own.history.id.rotate_left(7)).max(1),
-            fork: Some(fork.into()),
-        };
-        let request = Request::NewHistory(history.clone());
-        return match cx.published.cluster.supports(&request) {
-            true => Some(Action::Propose(history)),
-            // The volume is from release 0.2.0. A sole voter needs no entry, because nobody can depose it.
-            false => (cx.is_only_voter() && other.has_leader).then(yields),
-        };
+            fork: fork.into(),
+        }));
     }
     // In one history, a later membership has this member or has removed it.
     let is_unknown = other.membership_index >= newest
         && other.members.iter().all(|it| it.id != cx.id)
         && !other.removed.contains(&cx.id);
-    (is_unknown && other.has_leader && !own.has_leader).then(yields)
+    (is_unknown && other.has_leader && !own.has_leader).then(|| {
+        Action::Yield(Yielded {
+            member_id: cx.id,
+            to: rival(url, other),
+            by_force: false,
+            forced_member: 0,
+            may_have_writes: true,
+            ignores_force: false,
+        })
+    })
 }
 
 /// Whether this member gives up its id when an answer says that it was removed. The peers in its own log cannot tell it, if all
@@ -519,18 +474,13 @@ fn listed<'a>(cx: &'a Context, own: &'a Standing) -> impl Iterator<Item = (&'a s
 }
 
 fn question(own: Standing) -> Question {
-    let request = JoinRequest {
+    Question {
         name: own.member.name.clone(),
         peer_urls: own.member.peer_urls.clone(),
         id: own.member.id,
-        intent: Intent::Ask,
-        obstacle: None,
-    };
-    let details = Details {
         standing: Some(own),
-        ..Details::default()
-    };
-    Question { request, details }
+        ..Question::default()
+    }
 }
 
 fn rival(url: &str, standing: &Standing) -> Rival {

@@ -5,25 +5,28 @@ use crate::survey::tests::{forced, standing};
 
 const LIST: &str = "a=A,b=B,c=C";
 
-fn empty(name: &str, id: u64) -> JoinResponse {
-    JoinResponse::Empty {
+fn empty(name: &str, id: u64) -> Answer {
+    Answer::Empty {
         name: name.into(),
         id,
         list: LIST.into(),
         may_bootstrap: true,
+        is_listening: false,
+        is_expected: false,
     }
 }
 
-fn added(cluster_id: u64, ids: &[u64]) -> JoinResponse {
+fn added(cluster_id: u64, ids: &[u64]) -> Answer {
     let members = ids.iter().map(|id| (*id, Vec::new())).collect();
-    JoinResponse::Member(
-        ClusterDescription {
+    Answer::Member {
+        cluster: ClusterDescription {
             id: cluster_id,
             members,
             is_initial: false,
         },
-        JoinVerdict::Added,
-    )
+        verdict: JoinVerdict::Added,
+        standing: standing(cluster_id, "bc", "abc").into(),
+    }
 }
 
 /// A time at which a joiner has finished listening.
@@ -38,14 +41,10 @@ fn joiner(name: &str, id: u64, former: Option<Owner>) -> Joiner {
     )
 }
 
-/// The answers of release 0.2.0 at the URLs B and C.
-fn answers(responses: &[JoinResponse]) -> Vec<(String, Answer)> {
-    let answer = |it: &JoinResponse| Answer {
-        response: it.clone(),
-        details: Details::default(),
-    };
+/// These answers at the URLs B and C.
+fn answers(responses: &[Answer]) -> Vec<(String, Answer)> {
     let urls = ["B", "C"].map(String::from);
-    urls.into_iter().zip(responses.iter().map(answer)).collect()
+    urls.into_iter().zip(responses.iter().cloned()).collect()
 }
 
 fn begin(joiner: &mut Joiner, now: Duration) -> Question {
@@ -54,7 +53,7 @@ fn begin(joiner: &mut Joiner, now: Duration) -> Question {
         .0
 }
 
-fn round(joiner: &mut Joiner, responses: &[JoinResponse]) -> Decision {
+fn round(joiner: &mut Joiner, responses: &[Answer]) -> Decision {
     round_with(joiner, &answers(responses))
 }
 
@@ -63,10 +62,10 @@ fn round_with(joiner: &mut Joiner, answers: &[(String, Answer)]) -> Decision {
     joiner.end_round(answers, true)
 }
 
-fn details(standing: &Standing) -> Details {
-    Details {
-        standing: Some(standing.clone()),
-        ..Details::default()
+fn call_of(caller: &Standing) -> Question {
+    Question {
+        standing: Some(caller.clone()),
+        ..Question::default()
     }
 }
 
@@ -77,9 +76,10 @@ fn may_add(standing: &Standing) -> (String, Answer) {
         members: BTreeMap::new(),
         is_initial: false,
     };
-    let answer = Answer {
-        response: JoinResponse::Member(cluster, JoinVerdict::MayAdd),
-        details: details(standing),
+    let answer = Answer::Member {
+        cluster,
+        verdict: JoinVerdict::MayAdd,
+        standing: standing.clone().into(),
     };
     (standing.member.peer_urls[0].clone(), answer)
 }
@@ -118,14 +118,21 @@ fn a_member_that_has_agreed_to_a_bootstrap_ignores_a_late_response_of_a_lost_clu
 
 #[test]
 fn old_data_backups_or_another_list_on_one_member_prevent_a_bootstrap() {
-    let third = |list: &str, may_bootstrap| JoinResponse::Empty {
+    let third = |list: &str, may_bootstrap| Answer::Empty {
         name: "c".into(),
         id: 3,
         list: list.into(),
         may_bootstrap,
+        is_listening: false,
+        is_expected: false,
+    };
+    let old_data = Answer::HasOldData {
+        name: "c".into(),
+        former_id: 9,
+        is_removed: false,
     };
     for (response, obstacle) in [
-        (JoinResponse::HasOldData("c".into()), Obstacle::NoQuorum),
+        (old_data, Obstacle::NoQuorum),
         (third(LIST, false), Obstacle::Backups),
         (third("a=A,b=B,c=C,d=D", true), Obstacle::ListsDiffer),
     ] {
@@ -171,19 +178,13 @@ fn a_cluster_that_calls_prevents_a_bootstrap_until_it_no_longer_lists_the_proces
         begin(&mut first, Duration::ZERO);
         assert_eq!(first.end_round(&answers(&all), true), Decision::Continue);
     }
-    let request = begin(&mut first, LATE).request;
+    begin(&mut first, LATE);
     for (caller, is_expected) in [
         (standing(7, "x", "xy"), false),
         (standing(7, "x", "xa"), true),
     ] {
-        let (request, details) = (request.clone(), details(&caller));
-        assert_eq!(
-            first
-                .answer(&Question { request, details })
-                .details
-                .is_expected,
-            is_expected
-        );
+        let answer = first.answer(&call_of(&caller));
+        assert!(matches!(answer, Answer::Empty { is_expected: it, .. } if it == is_expected));
     }
     // Its list differs, so it is not joined either.
     for caller in [
@@ -212,7 +213,7 @@ fn of_several_clusters_only_the_winner_is_asked_for_admission() {
     ] {
         let mut joiner = joiner("a", 1, None);
         let decision = round_with(&mut joiner, &[may_add(other), may_add(&running)]);
-        let addressee = begin(&mut joiner, LATE).details.addressee;
+        let addressee = begin(&mut joiner, LATE).addressee;
         assert_eq!(addressee, winner.map(|it| it.history));
         assert_eq!(
             decision == Decision::Wait(Obstacle::SeveralClusters),
@@ -238,7 +239,7 @@ fn an_unlisted_caller_is_joined_only_if_all_listed_members_are_in_no_cluster() {
         ] {
             let mut joiner = joiner("a", 1, None);
             round_with(&mut joiner, &[listed, vec![may_add(&caller)]].concat());
-            let addressee = begin(&mut joiner, LATE).details.addressee;
+            let addressee = begin(&mut joiner, LATE).addressee;
             assert_eq!(addressee, winner.map(|it| it.history));
         }
     }
@@ -262,9 +263,8 @@ fn a_caller_that_may_be_a_drill_is_not_joined_although_all_listed_members_are_em
         (LATE, &copy, vec![&copy], Obstacle::Expected),
     ] {
         let mut joiner = joiner("a", 1, None);
-        let mut question = begin(&mut joiner, now);
-        question.details = details(caller);
-        joiner.answer(&question);
+        begin(&mut joiner, now);
+        joiner.answer(&call_of(caller));
         let mut all = answers(&[empty("b", 2), empty("c", 3)]);
         all.extend(answering.into_iter().map(may_add));
         assert_eq!(joiner.end_round(&all, true), Decision::Wait(obstacle));

@@ -139,9 +139,9 @@ pub struct NewHistory {
     /// The id of the new history: a nonzero random number.
     #[prost(fixed64, tag = "1")]
     pub id: u64,
-    /// What was left behind. Release 0.2.0 did not record it.
-    #[prost(message, optional, boxed, tag = "2")]
-    pub fork: Option<Box<Fork>>,
+    /// What was left behind.
+    #[prost(message, required, tag = "2")]
+    pub fork: Box<Fork>,
 }
 
 impl From<AuthChange> for Request {
@@ -170,7 +170,7 @@ pub struct MemberAttributes {
     /// The highest cluster version that the member supports, or a lower one while it waits for the others.
     #[prost(uint32, tag = "5")]
     pub version: u32,
-    /// The random id of the member's data directory. Release 0.2.0 leaves it 0 until it knows the cluster version.
+    /// The random id of the member's data directory.
     #[prost(uint64, tag = "6")]
     pub directory_id: u64,
     /// The member's `--quota-backend-bytes`. 0 if it has no such limit.
@@ -179,24 +179,9 @@ pub struct MemberAttributes {
     /// The member's [`MemberList`](super::join::MemberList). It is empty without `--initial-cluster-state auto`.
     #[prost(string, tag = "8")]
     pub member_list: String,
-    /// The size of the store for which the member's disks have room, in bytes. It is 0 if they could not fill up soon. Below
-    /// cluster version 8, it lowers `backend_quota_bytes` instead.
+    /// The size of the store for which the member's disks have room, in bytes. It is 0 if they could not fill up soon.
     #[prost(uint64, tag = "9")]
     pub disk_quota_bytes: u64,
-}
-
-impl MemberAttributes {
-    /// Clears the fields that `cluster_version` does not have. An older member would drop them from its log and state,
-    /// and would then differ from the others after its upgrade.
-    pub fn at_version(&self, cluster_version: u32) -> Self {
-        let mut known = self.clone();
-        if cluster_version < 8 {
-            let quotas = [known.backend_quota_bytes, known.disk_quota_bytes];
-            known.backend_quota_bytes = quotas.into_iter().filter(|it| *it > 0).min().unwrap_or(0);
-            known.disk_quota_bytes = 0;
-        }
-        known
-    }
 }
 
 /// Why a command could not be decoded.

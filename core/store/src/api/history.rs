@@ -23,7 +23,7 @@ impl History {
 }
 
 /// The position of a log entry. Positions are ordered as raft orders logs.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, prost::Message)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, prost::Message, Serialize, Deserialize)]
 pub struct Position {
     /// The term of the leader that wrote the entry. It is 0 for the data that a cluster starts with.
     #[prost(uint64, tag = "1")]
@@ -34,7 +34,7 @@ pub struct Position {
 }
 
 /// A member, and where it is to be found.
-#[derive(Clone, PartialEq, Eq, prost::Message)]
+#[derive(Clone, PartialEq, Eq, prost::Message, Serialize, Deserialize)]
 pub struct Address {
     /// The member id.
     #[prost(fixed64, tag = "1")]
@@ -48,7 +48,7 @@ pub struct Address {
 }
 
 /// What one `--force-new-cluster` has left behind, or a rollback to old volumes.
-#[derive(Clone, PartialEq, Eq, prost::Message)]
+#[derive(Clone, PartialEq, Eq, prost::Message, Serialize, Deserialize)]
 pub struct Fork {
     /// The id of the history that was left.
     #[prost(fixed64, tag = "1")]

@@ -6,7 +6,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use super::history::History;
 use super::response::MemberInfo;
+use super::standing::Standing;
 
 /// A list of members as `name=url,name=url`, sorted so that equal lists have equal texts.
 #[derive(Debug, Clone, Copy)]
@@ -39,9 +41,9 @@ impl<'a> MemberList<'a> {
     }
 }
 
-/// A question that its sender repeats in rounds.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct JoinRequest {
+/// A request to the process at a peer URL. Its sender repeats it in rounds.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Question {
     /// The sender's name.
     pub name: String,
     /// The sender's peer URLs, according to its own list.
@@ -52,12 +54,17 @@ pub struct JoinRequest {
     pub intent: Intent,
     /// Why the sender has been waiting for a while, for the receiver's console.
     pub obstacle: Option<Obstacle>,
+    /// The sender's standing, if it is a running member.
+    pub standing: Option<Standing>,
+    /// The only history that may act on the intent.
+    pub addressee: Option<History>,
 }
 
-/// The purpose of a [`JoinRequest`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+/// The purpose of a [`Question`].
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Intent {
     /// Changes nothing.
+    #[default]
     Ask,
     /// The sender bootstraps a cluster if all receivers are still empty.
     Bootstrap,
@@ -67,9 +74,9 @@ pub enum Intent {
     Add,
 }
 
-/// The response to a [`JoinRequest`].
+/// The response to a [`Question`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum JoinResponse {
+pub enum Answer {
     /// The receiver has no data.
     Empty {
         /// Its name.
@@ -80,11 +87,39 @@ pub enum JoinResponse {
         list: String,
         /// Whether it has found no backups, or was told to ignore them.
         may_bootstrap: bool,
+        /// Whether it has not listened for long enough to have been called by an existing cluster.
+        is_listening: bool,
+        /// Whether an existing cluster lists it.
+        is_expected: bool,
     },
-    /// The receiver, which has this name, has data that it cannot use.
-    HasOldData(String),
+    /// The receiver has data that it cannot use.
+    HasOldData {
+        /// Its name.
+        name: String,
+        /// The member id of those data.
+        former_id: u64,
+        /// Whether their cluster has removed that id.
+        is_removed: bool,
+    },
     /// The receiver is a member.
-    Member(ClusterDescription, JoinVerdict),
+    Member {
+        /// Its cluster.
+        cluster: ClusterDescription,
+        /// What it says about the id in the question.
+        verdict: JoinVerdict,
+        /// Its standing.
+        standing: Box<Standing>,
+    },
+}
+
+impl Answer {
+    /// The receiver's standing, if it is a member.
+    pub fn standing(&self) -> Option<&Standing> {
+        match self {
+            Self::Member { standing, .. } => Some(standing),
+            Self::Empty { .. } | Self::HasOldData { .. } => None,
+        }
+    }
 }
 
 /// A cluster as one of its members knows it.
@@ -140,11 +175,4 @@ pub enum Obstacle {
     Expected,
     /// The listed members or the callers are in several clusters, and none of those has won.
     SeveralClusters,
-}
-
-impl Obstacle {
-    /// Whether release 0.2.0 can decode a request with this obstacle.
-    pub fn is_known_to_all_releases(self) -> bool {
-        self <= Self::Backups
-    }
 }

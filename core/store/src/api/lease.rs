@@ -84,7 +84,7 @@ pub enum LeaseRequestKind {
     TimeToLive {
         /// The lease id.
         id: i64,
-        /// Whether to return its keys, as followers of release 0.2.0 ask. Later ones read their own.
+        /// Whether to return its keys. A server reads them from its own state instead, which needs no copy.
         keys: bool,
     },
     /// Lists all leases that this member knows.

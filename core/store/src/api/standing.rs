@@ -1,112 +1,51 @@
 //! What a process tells others about itself and its cluster, and what a member concludes from that.
-//!
-//! [`Details`] travel as protobuf beside the messages of [`join`](super::join). Release 0.2.0 neither sends nor reads them.
 
 use serde::{Deserialize, Serialize};
 
 use super::history::{Address, Fork, History, Position};
-use super::join::{JoinRequest, JoinResponse, MemberList};
-
-/// A request to the process at a peer URL.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Question {
-    /// The part that all releases understand.
-    pub request: JoinRequest,
-    /// The rest.
-    pub details: Details,
-}
-
-/// The response to a [`Question`].
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Answer {
-    /// The part that all releases understand.
-    pub response: JoinResponse,
-    /// The rest.
-    pub details: Details,
-}
-
-/// The additions to a request or a response since release 0.2.0.
-#[derive(Clone, PartialEq, Eq, prost::Message)]
-pub struct Details {
-    /// The sender's standing, if it has usable data.
-    #[prost(message, optional, tag = "1")]
-    pub standing: Option<Standing>,
-    /// The only history that may act on the intent of this request.
-    #[prost(message, optional, tag = "2")]
-    pub addressee: Option<History>,
-    /// The sender is empty, and has not listened for long enough to have been called by an existing cluster.
-    #[prost(bool, tag = "3")]
-    pub is_listening: bool,
-    /// The sender is empty, and an existing cluster lists it.
-    #[prost(bool, tag = "4")]
-    pub is_expected: bool,
-    /// The member id of the sender's old data, if it has any that it cannot use.
-    #[prost(fixed64, optional, tag = "5")]
-    pub former_id: Option<u64>,
-    /// Its cluster has removed that id.
-    #[prost(bool, tag = "6")]
-    pub is_removed: bool,
-}
+use super::join::MemberList;
 
 /// A member and its cluster, as that member knows them.
-#[derive(Clone, PartialEq, Eq, prost::Message)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Standing {
     /// The member, with the URLs that it advertises.
-    #[prost(message, required, tag = "1")]
     pub member: Address,
     /// Its history. The id is 0 while the member catches up, because its state may then be from before a fork.
-    #[prost(message, required, tag = "2")]
     pub history: History,
     /// The forks that have led to that history, oldest first. A question leaves them out.
-    #[prost(message, repeated, tag = "3")]
     pub forks: Vec<Fork>,
     /// The ids of all removed members. A question leaves them out.
-    #[prost(fixed64, repeated, tag = "4")]
     pub removed: Vec<u64>,
     /// The committed members.
-    #[prost(message, repeated, tag = "5")]
     pub members: Vec<Address>,
     /// The cluster's desired [`MemberList`], or else the member's own. It is empty without `--initial-cluster-state auto`.
-    #[prost(string, tag = "6")]
     pub list: String,
     /// Whether the member is in contact with a leader. That of a follower may have lost its quorum.
-    #[prost(bool, tag = "7")]
     pub has_leader: bool,
     /// Whether the member has yielded to another history.
-    #[prost(bool, tag = "8")]
     pub has_yielded: bool,
     /// The end of its log, if it is about to force a new cluster.
-    #[prost(message, optional, tag = "9")]
     pub forces_from: Option<Position>,
     /// No client write in its log or its state is later than this.
-    #[prost(message, required, tag = "10")]
     pub last_write: Position,
     /// The revision of its store.
-    #[prost(int64, tag = "11")]
     pub revision: i64,
     /// The index of its last applied entry.
-    #[prost(uint64, tag = "12")]
     pub applied: u64,
     /// The index of its last committed membership, or 0 if it is not known.
-    #[prost(uint64, tag = "13")]
     pub membership_index: u64,
     /// The ids of those `members` that are learners.
-    #[prost(fixed64, repeated, tag = "14")]
     pub learners: Vec<u64>,
     /// Its revision when it first found another cluster that is still serving.
-    #[prost(int64, optional, tag = "15")]
     pub contested_revision: Option<i64>,
     /// In an answer to another history, checksums of what the caller's newest revision and those before it have written here,
     /// newest first and as far as that is still known. They also cover the present users, roles and quotas.
-    #[prost(fixed32, repeated, tag = "16")]
     pub callers_checksums: Vec<u32>,
     /// The ids of the members whose removal is in its log, but not applied. After a restart, even an acknowledged removal may
     /// wait for a leader. They keep a cluster from yielding, and decide nothing else.
-    #[prost(fixed64, repeated, tag = "17")]
     pub unapplied_removals: Vec<u64>,
     /// In an answer, the number of read indexes that this process has obtained. It asks for one whenever another history
     /// calls, so the number rises between two answers if its cluster has a quorum.
-    #[prost(uint64, tag = "18")]
     pub confirmed_reads: u64,
 }
 
@@ -175,13 +114,11 @@ pub struct Yielded {
     /// Whether that side was forced to leave this one. Otherwise it has the better claim to the listed members.
     pub by_force: bool,
     /// The member that was forced out of this history, or 0. The force does not count if this history has removed it.
-    #[serde(default)]
     pub forced_member: u64,
     /// Whether this member may have acknowledged writes since the two sides parted.
     pub may_have_writes: bool,
     /// Whether its last process was started with a `--force-new-cluster` that no other member can object to. The next start
     /// must then ignore that flag: it has only been left in place, and a restart must not overturn the winner.
-    #[serde(default)]
     pub ignores_force: bool,
 }
 
@@ -192,8 +129,6 @@ pub struct Findings {
     pub yielded: Option<Yielded>,
     /// The members of other histories that have answered with a leader, or have called with one under this cluster's id.
     pub serving: Vec<Rival>,
-    /// The names and URLs of the members that a force has left, and that answer with a release that never yields.
-    pub unyielding: Vec<(String, String)>,
     /// The members of other histories that have answered without a leader.
     pub stopped: Vec<Rival>,
     /// The members of other histories that have recently called, and that list this member or once did. Their claims are unverified.

@@ -37,7 +37,7 @@ pub enum Access<'a> {
     /// Executes a request. A transaction needs permission for both branches, including nested transactions.
     Execute(&'a Request),
     /// Applies a request that was admitted with `Execute`. The check is the same, except that a range whose end lies below
-    /// its key needs only the permission for that key. It selects nothing, and older releases apply the same entry.
+    /// its key needs only the permission for that key. It selects nothing.
     Apply(&'a Request),
 }
 

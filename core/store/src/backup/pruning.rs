@@ -46,7 +46,7 @@ impl fmt::Display for Kept {
             Self::Recent => "its last file is not old enough for --older-than",
             Self::Unverified => "the file with the highest number has no .verified file; if the member died while writing that file, delete it and run this again",
             Self::Conflict => "two copies of a data directory wrote to it",
-            Self::NoStamp => "its last file left no stamp in the raft log, as with release 0.2.0, so nothing can prove that it is continued",
+            Self::NoStamp => "its last file left no stamp in the raft log, so nothing can prove that it is continued",
             Self::NotContinued => "no snapshot of a current member descends from it; unless their next snapshots do, it may have writes that the cluster has lost",
         })
     }

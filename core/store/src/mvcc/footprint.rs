@@ -1,4 +1,4 @@
-//! The memory that records, keys and leases are charged from cluster version 10 on, in bytes.
+//! The memory that records, keys and leases are charged, in bytes.
 //!
 //! The numbers follow what they take with mimalloc, which `shell/allocator/tests/footprint.rs` checks. Apply rejects entries
 //! by them, so they may change only with the cluster version, even if the layout in memory changes.

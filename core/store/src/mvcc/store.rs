@@ -14,7 +14,7 @@ use super::operations::Operations;
 use super::record::{Record, RecordPacker};
 use super::usage::Usage;
 use super::values::eviction::Residency;
-use super::view::{FIRST_REVISION, NEVER_COMPACTED};
+use super::view::NEVER_COMPACTED;
 use super::write::Write;
 use super::{Changes, PrefixSizes, View, footprint, header};
 use crate::api::error::{KvError, LeaseError};
@@ -157,27 +157,9 @@ impl Store {
         self.taken_bytes() + self.usage.total.tombstone_bytes
     }
 
-    /// The charge for memory below cluster version 4, in bytes.
-    pub fn memory_bytes(&self) -> u64 {
-        self.retained_bytes()
-            + self.overhead_bytes()
-            + LEASE_MEMORY_BYTES * self.leases.len() as u64
-    }
-
-    /// The charge for memory from cluster version 4 to 9, which leaves out the large values.
-    pub fn index_memory_bytes(&self) -> u64 {
-        let evictable = self.usage.total.evictable_bytes;
-        self.memory_bytes() - evictable - (self.overhead_bytes() / 2).min(evictable / 48)
-    }
-
     /// The approximate size of the uncompacted records without their large values, in bytes.
     pub fn index_record_bytes(&self) -> u64 {
         self.retained_bytes() - self.usage.total.evictable_bytes
-    }
-
-    fn overhead_bytes(&self) -> u64 {
-        let revisions = self.view.revision - self.view.compact_revision.max(FIRST_REVISION);
-        self.usage.total.index_bytes + REVISION_BYTES * revisions.unsigned_abs()
     }
 
     /// All leases and the keys attached to them.
@@ -358,12 +340,6 @@ impl Store {
         Ok(())
     }
 }
-
-/// The charge for each revision below cluster version 10, in bytes.
-const REVISION_BYTES: u64 = 64;
-
-/// The charge for each lease below cluster version 10, in bytes.
-pub(crate) const LEASE_MEMORY_BYTES: u64 = 256;
 
 /// The bytes that a lease counts against the backend quota.
 pub const LEASE_QUOTA_BYTES: u64 = 64;

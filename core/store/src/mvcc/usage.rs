@@ -9,10 +9,6 @@ use std::collections::VecDeque;
 use super::{PrefixSizes, Record, View, footprint};
 use crate::api::key::KeyRange;
 
-/// The charges for each record and for each key below cluster version 10, in bytes.
-const RECORD_INDEX_BYTES: u64 = 48;
-const KEY_INDEX_BYTES: u64 = 144;
-
 /// A value up to this length stays in its record and counts against the memory quota. It is the same on all members.
 pub const INLINE_BYTES_MAX: usize = 256;
 /// The memory that an evicted value still takes: its length, its checksum and its location.
@@ -31,8 +27,6 @@ fn evictable_bytes(record: &Record) -> u64 {
 pub(super) struct Amount {
     /// The sum of their [`Record::size`]s.
     pub(super) record_bytes: u64,
-    /// The charge for their indexes below cluster version 10.
-    pub(super) index_bytes: u64,
     /// The sum of their [`evictable_bytes`].
     pub(super) evictable_bytes: u64,
     /// The [`footprint`] of the puts and their keys.
@@ -61,7 +55,6 @@ struct GarbageQueue(VecDeque<Garbage>);
 struct Garbage {
     revision: i64,
     record_bytes: u32,
-    index_bytes: u32,
     evictable_bytes: u32,
     taken_bytes: u32,
     tombstone_bytes: u32,
@@ -120,7 +113,6 @@ impl Usage {
     pub(super) fn compact(&mut self, revision: i64) {
         let freed = self.queue.take_until(revision);
         self.total.record_bytes -= freed.record_bytes;
-        self.total.index_bytes -= freed.index_bytes;
         self.total.evictable_bytes -= freed.evictable_bytes;
         self.total.taken_bytes -= freed.taken_bytes;
         self.total.tombstone_bytes -= freed.tombstone_bytes;
@@ -185,7 +177,6 @@ impl Garbage {
         Self {
             revision,
             record_bytes: narrow(amount.record_bytes),
-            index_bytes: narrow(amount.index_bytes),
             evictable_bytes: narrow(amount.evictable_bytes),
             taken_bytes: narrow(amount.taken_bytes),
             tombstone_bytes: narrow(amount.tombstone_bytes),
@@ -198,7 +189,6 @@ impl Garbage {
         Some(Self {
             revision: self.revision,
             record_bytes: self.record_bytes.checked_add(other.record_bytes)?,
-            index_bytes: self.index_bytes.checked_add(other.index_bytes)?,
             evictable_bytes: self.evictable_bytes + other.evictable_bytes,
             taken_bytes: self.taken_bytes.checked_add(other.taken_bytes)?,
             tombstone_bytes: self.tombstone_bytes.checked_add(other.tombstone_bytes)?,
@@ -223,12 +213,10 @@ impl Amount {
     fn add_record(&mut self, record: &Record) {
         self.record_bytes += record.size();
         self.evictable_bytes += evictable_bytes(record);
-        self.index_bytes += RECORD_INDEX_BYTES;
         self.taken_bytes += footprint::of_record(record);
     }
 
     fn add_key(&mut self, key: &[u8]) {
-        self.index_bytes += KEY_INDEX_BYTES;
         self.taken_bytes += footprint::of_key(key);
         self.tombstone_bytes += footprint::of_tombstone(key);
     }
@@ -241,7 +229,6 @@ impl Amount {
 
     fn add(&mut self, garbage: Garbage) {
         self.record_bytes += u64::from(garbage.record_bytes);
-        self.index_bytes += u64::from(garbage.index_bytes);
         self.evictable_bytes += u64::from(garbage.evictable_bytes);
         self.taken_bytes += u64::from(garbage.taken_bytes);
         self.tombstone_bytes += u64::from(garbage.tombstone_bytes);

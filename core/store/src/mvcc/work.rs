@@ -29,8 +29,6 @@ pub struct Work {
     wait: Option<Wait>,
     pub(crate) compared: Option<Box<ComparedValues>>,
     damage: Option<Box<Damage>>,
-    /// Whether a compare costs the whole of a long value. It is false for the entries below cluster version 8.
-    pub(crate) counts_whole_values: bool,
 }
 
 impl Work {
@@ -80,7 +78,6 @@ impl Work {
             wait: Some(Wait::Never),
             compared: None,
             damage: None,
-            counts_whole_values: true,
         }
     }
 

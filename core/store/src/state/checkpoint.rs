@@ -108,7 +108,7 @@ pub struct EncodedMetadata {
     pub cluster: ClusterState,
     #[prost(message, optional, tag = "8")]
     pub(crate) quotas: Option<Quotas>,
-    /// [`Store::peak_bytes`](crate::mvcc::Store::peak_bytes) in a snapshot for a peer. Release 0.2.0 leaves it at 0.
+    /// [`Store::peak_bytes`](crate::mvcc::Store::peak_bytes) in a snapshot for a peer.
     #[prost(uint64, tag = "9")]
     pub peak_bytes: u64,
 }

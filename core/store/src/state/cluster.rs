@@ -4,13 +4,14 @@
 //! it and its peers support. The cluster version rises with the entry after which all members have published a higher one,
 //! and it never falls. Changes to the code must follow these rules:
 //!
-//! - A new kind of entry, field or peer message needs a new [`VERSION`], and must not be sent at lower cluster
-//!   versions.
+//! - Release 0.4 is the first that later ones must accept. Until it is made, formats and protocols may change without a gate.
+//! - After that, a new kind of entry, field or peer message needs a new [`VERSION`], and must not be sent at lower cluster
+//!   versions. The version rises at most once in a release.
 //! - A change to how entries are applied also needs a new version, and must keep the old behaviour at lower ones, so
 //!   that an old log still replays to the same state.
 //! - A member stops if the cluster version is higher than its own.
 //! - Each release names the oldest one that it upgrades from, as [`OLDEST_VERSION`]. What only older ones send or expect is
-//!   deleted. Their rules for applying entries stay, because the oldest release may have left such entries in its log.
+//!   deleted.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,35 +19,22 @@ use bytes::Bytes;
 use metastore_proto::etcdserverpb::AlarmType;
 use prost::Message;
 
-use super::quota::QUORUM_ROOM_SINCE;
 use crate::api::alarm::{Alarm, AlarmChange};
 use crate::api::command::{MemberAttributes, Request};
 use crate::api::history::{Fork, Forks, Stamp, Stamps};
 
-/// The highest cluster version that this release supports.
-///
-/// | version | release | new in it |
-/// |---|---|---|
-/// | 0 | none | keys, leases and members, until the first member has published its version |
-/// | 6 | 0.2 | everything else that this release has in common with 0.2.0 |
-/// | 7 | 0.3 | forks record what they leave; an added member is unchecked at first; a learner cannot block a new list |
-/// | 8 | 0.3 | the limits from disks and memory are those of a quorum; a member in trouble drops out; limits on compared values and on users and roles |
-/// | 9 | 0.3 | the files `identity` and `version` are in the folder `member` |
-/// | 10 | 0.3 | memory is charged as it is taken, and tombstones have a reserve of their own |
-/// | 11 | 0.3 | backups are compressed, and leave stamps |
-pub const VERSION: u32 = 11;
+/// The highest cluster version that this release supports. A cluster has version 0 until its first member has published one.
+/// The versions 1 to 11 belong to the releases before 0.4, and must not be used again.
+pub const VERSION: u32 = 12;
 
 /// The cluster version of the oldest release whose data this release opens, and whose members it works with.
-pub const OLDEST_VERSION: u32 = 6;
+pub const OLDEST_VERSION: u32 = 12;
 
-/// The first cluster version at which a member keeps all that it needs in the folder `member`. Older releases cannot open that.
-pub const MEMBER_FOLDER_SINCE: u32 = 9;
+/// The version of an imaginary next release, with which tests upgrade clusters and roll them back. No release has it.
+pub const TEST_VERSION: u32 = 999;
 
-/// The first cluster version with the survey's entries, and with [`ClusterState::unchecked`].
-pub const SURVEY_SINCE: u32 = 7;
-
-/// The first cluster version with [`ClusterState::stamps`], and whose releases all restore compressed backups.
-pub const STAMPS_SINCE: u32 = 11;
+/// The one feature of [`TEST_VERSION`] is a rate limit for the user with this name.
+pub const TEST_VERSION_USER: &str = "metastore-test-next-version";
 
 /// The number of stamps that are remembered: two each for the 256 series that were written last.
 const STAMPS_MAX: usize = 512;
@@ -85,10 +73,7 @@ pub struct ClusterState {
     /// as having no room. It is updated only if that changes a limit, or if one of them returns.
     #[prost(fixed64, repeated, tag = "8")]
     pub absent: Vec<u64>,
-    /// The memory that is not charged, so that a store which fitted before cluster version 10 still fits. It is 0 unless that
-    /// store had very long keys, and shrinks as they are compacted away.
-    #[prost(uint64, tag = "9")]
-    pub memory_credit_bytes: u64,
+    // Tag 9 was used before release 0.4.
     /// See [`ClusterState::stamps`]. They are encoded like the forks.
     #[prost(bytes = "bytes", tag = "10")]
     pub encoded_stamps: Bytes,
@@ -127,38 +112,24 @@ impl ClusterState {
         self.encoded_stamps = Stamps { all }.encode_to_vec().into();
     }
 
-    /// Records members that will copy their state from a leader.
+    /// Records members that will copy their state from a leader. Those that bootstrap the cluster do not, and they are
+    /// added before it has a version.
     pub(super) fn add_unchecked(&mut self, ids: impl Iterator<Item = u64>) {
-        if self.version >= SURVEY_SINCE {
+        if self.version > 0 {
             self.unchecked.extend(ids);
         }
     }
 
     /// Whether all members can apply this request.
     pub fn supports(&self, request: &Request) -> bool {
-        let needed = match request {
-            Request::Put(_)
-            | Request::DeleteRange(_)
-            | Request::Txn(_)
-            | Request::Compact(_)
-            | Request::Publish(_)
-            | Request::LeaseGrant(_)
-            | Request::LeaseRevoke(_)
-            | Request::LeaseExpire(_)
-            | Request::LeaseRemaining(_) => 0,
-            Request::Auth(_)
-            | Request::Login(_)
-            | Request::Alarm(_)
-            | Request::Quotas(_)
-            | Request::CutOver(_) => OLDEST_VERSION,
-            Request::NewHistory(it) if it.fork.as_deref().is_none_or(Fork::is_force) => {
-                OLDEST_VERSION
+        match request {
+            Request::Quotas(change)
+                if change.users.iter().any(|it| it.user == TEST_VERSION_USER) =>
+            {
+                self.version >= TEST_VERSION
             }
-            Request::NewHistory(_) | Request::CopyChecked(_) => SURVEY_SINCE,
-            Request::Absence(_) => QUORUM_ROOM_SINCE,
-            Request::BackupStamp(_) => STAMPS_SINCE,
-        };
-        self.version >= needed
+            _ => true,
+        }
     }
 
     /// Whether there is a CORRUPT alarm.
@@ -193,10 +164,9 @@ impl ClusterState {
         members: &BTreeMap<u64, MemberAttributes>,
         learners: &BTreeSet<u64>,
     ) {
-        let may_object = |id| self.version < SURVEY_SINCE || !learners.contains(id);
         let agreeing = members.values().filter(|it| it.member_list == list).count();
         let others = members.iter().filter(|it| it.1.member_list != list);
-        let objecting = others.filter(|it| may_object(it.0)).count();
+        let objecting = others.filter(|it| !learners.contains(it.0)).count();
         if objecting == 0 || is_changed && agreeing > objecting {
             self.desired_list = list;
         }
@@ -233,15 +203,16 @@ mod tests {
     #[test]
     fn the_version_rises_when_the_last_member_is_upgraded_or_removed_and_never_falls() {
         let mut state = State::new();
+        let (old, new) = (VERSION, TEST_VERSION);
         let starts = [
-            (1, 6, 6),
-            (2, 6, 6),
-            (1, 7, 6),
-            (1, 6, 6),
-            (2, 7, 6),
-            (1, 7, 7),
-            (2, 6, 7),
-            (1, 8, 7),
+            (1, old, old),
+            (2, old, old),
+            (1, new, old),
+            (1, old, old),
+            (2, new, old),
+            (1, new, new),
+            (2, old, new),
+            (1, new + 1, new),
         ];
         for ((member_id, version, expected), index) in starts.into_iter().zip(0..) {
             let attributes = MemberAttributes {
@@ -253,15 +224,9 @@ mod tests {
                 .apply(index, &Request::Publish(attributes).into())
                 .unwrap();
             assert_eq!(state.cluster.version, expected, "entry {index}");
-            assert_eq!(
-                state
-                    .cluster
-                    .supports(&Request::CopyChecked(Default::default())),
-                expected >= 7
-            );
         }
         state.remove_members(8, &[2]);
-        assert_eq!(state.cluster.version, 8);
+        assert_eq!(state.cluster.version, new + 1);
     }
 
     #[test]
@@ -289,23 +254,19 @@ mod tests {
 
     #[test]
     fn a_learner_neither_blocks_nor_dictates_the_list() {
-        // Release 0.2.0 applies its entries as it always did.
-        for (version, expected) in [(6, "old"), (7, "new")] {
-            let mut state = State::new();
-            state.set_learners([2].into());
-            for (member_id, list) in [(1, "old"), (2, "stale"), (1, "new")] {
-                assert_ne!(state.cluster.desired_list, "stale");
-                let attributes = MemberAttributes {
-                    member_id,
-                    version,
-                    directory_id: member_id,
-                    member_list: list.into(),
-                    ..MemberAttributes::default()
-                };
-                state.publish(&attributes).unwrap();
-            }
-            assert_eq!(state.cluster.desired_list, expected);
+        let mut state = State::new();
+        state.set_learners([2].into());
+        for (member_id, list) in [(1, "old"), (2, "stale"), (1, "new")] {
+            assert_ne!(state.cluster.desired_list, "stale");
+            let attributes = MemberAttributes {
+                member_id,
+                directory_id: member_id,
+                member_list: list.into(),
+                ..MemberAttributes::default()
+            };
+            state.publish(&attributes).unwrap();
         }
+        assert_eq!(state.cluster.desired_list, "new");
     }
 
     #[test]

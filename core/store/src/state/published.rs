@@ -90,11 +90,9 @@ impl Published {
         self.auth.authorize(caller, access, &self.leases)
     }
 
-    /// The active alarms. This omits NOSPACE alarms whose cause is gone, which the state may still hold below cluster
-    /// version 3.
+    /// The active alarms.
     pub fn alarms(&self) -> impl Iterator<Item = &Alarm> {
-        let alarms = self.cluster.alarms.iter();
-        alarms.filter(|it| !self.space().has_ended(it))
+        self.cluster.alarms.iter()
     }
 
     /// The data needed to check a request against the quotas at this index.

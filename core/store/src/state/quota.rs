@@ -25,30 +25,18 @@ use crate::api::error::SpaceError;
 use crate::api::key::KeyRange;
 use crate::auth::AuthStore;
 use crate::mvcc::leases::Leases;
-use crate::mvcc::store::{LEASE_MEMORY_BYTES, LEASE_QUOTA_BYTES};
+use crate::mvcc::store::LEASE_QUOTA_BYTES;
 use crate::mvcc::{PrefixSizes, Record, Store, View, footprint};
 use crate::quorum::majority;
-
-/// The entries of lower cluster versions were applied without a check of the quotas.
-pub(super) const CHECKED_AT_APPLY_SINCE: u32 = 3;
-
-/// For the entries of lower cluster versions, large values counted against the memory quota.
-const EVICTED_SINCE: u32 = 4;
-
-/// The first cluster version in which the room of a quorum decides, and not that of the smallest voter.
-pub const QUORUM_ROOM_SINCE: u32 = 8;
-
-/// The first cluster version at which memory is charged by its [`footprint`].
-pub(super) const FOOTPRINT_SINCE: u32 = 10;
 
 /// The leases of one owner may take this part of each quota.
 const LEASE_SHARE_DIVISOR: u64 = 8;
 
-/// Users, roles and prefix quotas may take this part of each quota besides, or so many bytes if that is more.
+/// Users, roles and prefix quotas may take this part of the backend quota besides, or so many bytes if that is more.
 const SETTINGS_SHARE_DIVISOR: u64 = 8;
 const SETTINGS_BYTES_MIN: u64 = 4 << 20;
 
-/// Their part of the memory quota from [`FOOTPRINT_SINCE`] on, when that quota leaves less headroom.
+/// Their part of the memory quota, which leaves less headroom.
 const SETTINGS_MEMORY_DIVISOR: u64 = 13;
 
 /// A quota, and the member that published it.
@@ -70,14 +58,11 @@ pub struct Limits {
 }
 
 impl Limits {
-    /// The limits of a cluster with this version. `voters` are sorted by id, and `absent` may name one that has never started.
-    pub(super) fn of(voters: &[&MemberAttributes], absent: &[u64], version: u32) -> Self {
+    /// The limits of a cluster. `voters` are sorted by id, and `absent` may name one that has never started.
+    pub(super) fn of(voters: &[&MemberAttributes], absent: &[u64]) -> Self {
         let mut present = voters.to_vec();
         present.retain(|it| !absent.contains(&it.member_id));
-        let quorum = match version >= QUORUM_ROOM_SINCE {
-            true => majority(present.len() + absent.len()),
-            false => present.len(),
-        };
+        let quorum = majority(present.len() + absent.len());
         let configured = reached_by(voters.len(), voters, |it| it.backend_quota_bytes);
         let disk = reached_by(quorum, &present, |it| it.disk_quota_bytes);
         Self {
@@ -115,16 +100,10 @@ pub struct Usage {
 
 impl Usage {
     /// The usage of a store.
-    pub fn of(store: &Store, cluster: &ClusterState) -> Self {
+    pub fn of(store: &Store) -> Self {
         Self {
             bytes: store.retained_bytes() + LEASE_QUOTA_BYTES * store.leases().len() as u64,
-            memory_bytes: match cluster.version {
-                FOOTPRINT_SINCE.. => {
-                    charged_memory(store).saturating_sub(cluster.memory_credit_bytes)
-                }
-                EVICTED_SINCE.. => store.index_memory_bytes(),
-                _ => store.memory_bytes(),
-            },
+            memory_bytes: charged_memory(store),
         }
     }
 
@@ -168,12 +147,6 @@ pub fn with_tombstone_reserve(quota: u64) -> u64 {
 /// What the puts take, or the quota whose reserve suffices for their tombstones if that is more. No delete raises it.
 fn charged_memory(store: &Store) -> u64 {
     store.taken_bytes().max(store.peak_bytes() * 5 / 7)
-}
-
-/// The credit with which a store is charged at most five thirds of what it was before [`FOOTPRINT_SINCE`]. The quota that
-/// follows from a memory limit has grown by at least that factor.
-pub(super) fn needed_credit(store: &Store) -> u64 {
-    charged_memory(store).saturating_sub(store.index_memory_bytes() * 5 / 3)
 }
 
 /// The parts of a state that are needed to check a request against the quotas.
@@ -236,14 +209,14 @@ impl Space<'_> {
             }
             _ => false,
         };
-        if !adds || self.cluster.version < QUORUM_ROOM_SINCE {
+        if !adds {
             return Ok(());
         }
         let bytes = self.auth.bytes()
             + (self.quotas.encoded_len() + command.request().encoded_len()) as u64;
         let exceeded = self.measures().into_iter().find(|(_, limit, error)| {
-            let divisor = match (error, self.cluster.version) {
-                (SpaceError::Memory, FOOTPRINT_SINCE..) => SETTINGS_MEMORY_DIVISOR,
+            let divisor = match error {
+                SpaceError::Memory => SETTINGS_MEMORY_DIVISOR,
                 _ => SETTINGS_SHARE_DIVISOR,
             };
             limit.is_some_and(|it| bytes > (it.bytes / divisor).max(SETTINGS_BYTES_MIN))
@@ -260,12 +233,8 @@ impl Space<'_> {
         let exceeds = |limit: Option<Limit>, lease_bytes: u64| {
             limit.is_some_and(|it| leases * lease_bytes > it.bytes / LEASE_SHARE_DIVISOR)
         };
-        let memory_bytes = match self.cluster.version {
-            FOOTPRINT_SINCE.. => footprint::LEASE,
-            _ => LEASE_MEMORY_BYTES,
-        };
         match exceeds(self.limits.backend, LEASE_QUOTA_BYTES)
-            || exceeds(self.limits.memory, memory_bytes)
+            || exceeds(self.limits.memory, footprint::LEASE)
         {
             true => Err(SpaceError::Leases),
             false => Ok(()),

@@ -5,8 +5,7 @@ use std::collections::BTreeSet;
 use metastore_proto::etcdserverpb::LeaseGrantRequest;
 
 use super::State;
-use super::cluster::OLDEST_VERSION;
-use super::quota::{CHECKED_AT_APPLY_SINCE, FOOTPRINT_SINCE, Limits, Space, Usage, needed_credit};
+use super::quota::{Limits, Space, Usage};
 use crate::api::auth::Caller;
 use crate::api::command::{Absence, Command};
 use crate::api::error::ApplyError;
@@ -20,26 +19,13 @@ impl State {
 
     /// The usage that counts against the limits.
     pub fn usage(&self) -> Usage {
-        Usage::of(&self.kv, &self.cluster)
+        Usage::of(&self.kv)
     }
 
     /// Tells the state which members are learners. Their limits do not count until they are promoted.
     pub fn set_learners(&mut self, learners: BTreeSet<u64>) {
         self.learners = learners;
         self.update_limits();
-    }
-
-    pub(super) fn raise_version(&mut self) {
-        let had_old_charge = (OLDEST_VERSION..FOOTPRINT_SINCE).contains(&self.cluster.version);
-        self.cluster.raise_version(&self.members);
-        if had_old_charge && self.cluster.version >= FOOTPRINT_SINCE {
-            self.cluster.memory_credit_bytes = needed_credit(&self.kv);
-        }
-    }
-
-    pub(super) fn reduce_credit(&mut self) {
-        let credit = &mut self.cluster.memory_credit_bytes;
-        *credit = needed_credit(&self.kv).min(*credit);
     }
 
     pub(super) fn update_limits(&mut self) {
@@ -50,7 +36,7 @@ impl State {
     pub fn limits_without(&self, absent: &[u64]) -> Limits {
         let members = self.members.values();
         let voters = Vec::from_iter(members.filter(|it| !self.learners.contains(&it.member_id)));
-        Limits::of(&voters, absent, self.cluster.version)
+        Limits::of(&voters, absent)
     }
 
     /// A member may have been removed since the entry was proposed.
@@ -63,9 +49,7 @@ impl State {
 
     /// Rejects a command that does not fit, and raises the NOSPACE alarm if the store has no space for it.
     pub(super) fn check_space(&mut self, command: &Command) -> Result<(), ApplyError> {
-        let Some(space) = self.enforced_space() else {
-            return Ok(());
-        };
+        let space = self.space();
         let Err(error) = space.check(command) else {
             return Ok(());
         };
@@ -76,9 +60,8 @@ impl State {
 
     /// Clears the NOSPACE alarms whose cause is gone. Call this after every entry that may free space or raise a limit.
     pub fn end_alarms(&mut self) {
-        if !self.cluster.alarms.is_empty()
-            && let Some(space) = self.enforced_space()
-        {
+        if !self.cluster.alarms.is_empty() {
+            let space = self.space();
             let alarms = self.cluster.alarms.iter().copied();
             self.cluster.alarms = alarms.filter(|it| !space.has_ended(it)).collect();
         }
@@ -91,17 +74,14 @@ impl State {
         caller: &Caller,
     ) -> Result<CommandResponse, ApplyError> {
         let response = self.kv.grant_lease(index, grant)?;
-        if self.cluster.version >= CHECKED_AT_APPLY_SINCE
-            && let Some(owner) = self.auth.lease_owner(caller)
-        {
+        if let Some(owner) = self.auth.lease_owner(caller) {
             self.kv.leases.set_owner(grant.id, owner);
         }
         Ok(CommandResponse::LeaseGranted(response))
     }
 
-    /// `None` for the entries that were applied without a check.
-    fn enforced_space(&self) -> Option<Space<'_>> {
-        (self.cluster.version >= CHECKED_AT_APPLY_SINCE).then(|| Space {
+    fn space(&self) -> Space<'_> {
+        Space {
             view: &self.kv.view,
             leases: self.kv.leases(),
             auth: &self.auth,
@@ -110,6 +90,6 @@ impl State {
             prefix_sizes: self.kv.prefix_sizes(),
             usage: self.usage(),
             limits: self.limits,
-        })
+        }
     }
 }

@@ -6,9 +6,6 @@ use crate::mvcc::values::missing_values::{MissingValues, Purpose};
 use crate::mvcc::work::Work;
 use crate::mvcc::{Record, Store, ValueError, Wait};
 
-/// The first cluster version in which a compare costs what it may have to read.
-const WHOLE_VALUES_SINCE: u32 = 8;
-
 impl State {
     /// The store, for changing where its values are. That affects no response.
     pub fn kv_mut(&mut self) -> &mut Store {
@@ -27,7 +24,7 @@ impl State {
         {
             return None;
         }
-        let mut resumed = self.entry_work();
+        let mut resumed = Work::for_entry();
         resumed.compared = self.compared.take();
         if let Some(missing) = self
             .kv
@@ -36,20 +33,13 @@ impl State {
             self.compared = resumed.compared;
             return Some(missing);
         }
-        let mut work = self.entry_work();
+        let mut work = Work::for_entry();
         work.compared = Some(resumed.compared.unwrap_or_default());
         let missing = self
             .kv
             .missing_values(command.request(), response_bytes_max, &mut work);
         self.compared = work.compared;
         missing.filter(|_| self.check_allowed(command).is_ok())
-    }
-
-    /// The counter for the work of an entry at this cluster version.
-    pub(super) fn entry_work(&self) -> Work {
-        let mut work = Work::for_entry();
-        work.counts_whole_values = self.cluster.version >= WHOLE_VALUES_SINCE;
-        work
     }
 
     /// Takes a record that [`State::missing_values`] has asked for, with its value.

@@ -40,9 +40,8 @@ impl BackupSource {
         let catalog = Catalog::new(&folders);
         ensure!(
             !catalog.series().is_empty(),
-            "this is not a folder with backups; a backup is used only if its .verified file is next to it, \
-             and those from before release 0.2.0 need that release. If it is a data directory or its folder `member`, \
-             give it to `metastore snapshot export` first"
+            "this is not a folder with backups; a backup is used only if its .verified file is next to it. \
+             If it is a data directory or its folder `member`, give it to `metastore snapshot export` first"
         );
         Ok(Self {
             url: url.into(),

@@ -8,7 +8,6 @@ use metastore_core::mvcc::ValueError;
 use metastore_core::mvcc::View;
 use metastore_core::raft;
 use metastore_core::state::StateView;
-use metastore_core::state::cluster::{OLDEST_VERSION, VERSION};
 use metastore_disk::checkpoint_file::Checkpoints;
 use metastore_disk::data_dir::{DataDir, MemberIdentity};
 use metastore_disk::files::RealFiles;
@@ -17,7 +16,7 @@ use metastore_disk::recovery::decode_log;
 use metastore_disk::store::{Scrub, StoreFiles, StoreOptions};
 use metastore_disk::wal_error::WalError;
 use metastore_disk::wal_recovery::read_chain;
-use metastore_server::tooling::index_bytes_max;
+use metastore_server::tooling::{index_bytes_max, supported_version};
 
 /// Inspect a data directory and report any damage, without modifying it
 ///
@@ -34,12 +33,7 @@ pub(super) struct Check {
 
 impl Check {
     pub(super) fn run(self) -> Result<()> {
-        let state = self.load()?;
-        ensure!(
-            state.members.is_empty() || state.cluster.version >= OLDEST_VERSION,
-            "this is the data of a cluster before 0.2.0, on which this release does not start; run release 0.2.0 first"
-        );
-        check_values(&state.kv)
+        check_values(&self.load()?.kv)
     }
 
     fn describe_owner(&self) -> Result<MemberIdentity> {
@@ -113,7 +107,7 @@ impl Check {
         let replayed = raft::replay(checkpoint, log);
         let state = replayed.map_err(|it| anyhow!(it))?.view();
         ensure!(
-            state.cluster.version <= VERSION,
+            state.cluster.version <= supported_version(),
             "{path} was written by a newer release; check it with that release"
         );
         let revision = state.kv.revision();

@@ -266,7 +266,7 @@ impl Destination {
         let taken = |dir: &Path| format!("another process has just filled {}", dir.display());
         ensure!(data.identity().is_none(), taken(data_dir));
         let fill = || {
-            data.move_into_member()?;
+            data.forget_wiped()?;
             if let Some(dir) = wal_dir {
                 data.set_wal_dir(dir)?;
                 let is_wal = |it: &PathBuf| it.extension() == Some("wal".as_ref());
@@ -305,6 +305,7 @@ impl Destination {
 const TEMPORARY: &str = "metastore-restore-";
 
 fn check_empty(config: &Config) -> Result<()> {
+    DataDir::check_layout(&config.data_dir)?;
     for dir in config.wal_dir.iter().chain([&config.data_dir]) {
         match contents(dir) {
             Ok(paths) => ensure!(

@@ -97,8 +97,7 @@ impl EtcdDir {
         let is_ours = has_own(dir.wal(), ".wal") || has_own(root.join(SNAP_DIR), ".checkpoint");
         let has_database = root.join(DATABASE).exists() && !has_marker(root);
         let has_wal = dir.segments().is_ok_and(|it| !it.is_empty());
-        let has_identity =
-            layout::home(&RealFiles, root).is_ok_and(|it| it.join(IDENTITY).exists());
+        let has_identity = root.join(MEMBER_DIR).join(IDENTITY).exists();
         let problem = match (has_database, has_wal) {
             _ if dir.is_committed() => None,
             (false, false) => return Ok(None),

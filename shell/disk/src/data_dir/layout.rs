@@ -1,17 +1,12 @@
-//! Finds the files `identity` and `version`, and moves them into the folder `member`.
+//! Recognizes what a directory holds: the data of this release, of another release, of another program, or of a wiped member.
 //!
-//! etcd's runbooks delete, copy and replace that folder, so it has to hold all that makes a member. Release 0.2.0 expects
-//! both files above it, so a member keeps them there until its cluster can no longer be rolled back. The one fact that
-//! decides where they are is whether `member/version` exists.
+//! etcd's runbooks delete, copy and replace the folder `member`, so it holds all that makes a member, including the files
+//! `identity` and `version`.
 
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-use parking_lot::Mutex;
-
-use super::{
-    DataDirError, LAYOUT_VERSION, MEMBER_DIR, SNAP_DIR, WAL_DIR, etcd, exists, failed, make_dir,
-};
+use super::{DataDirError, LAYOUT_VERSION, MEMBER_DIR, SNAP_DIR, WAL_DIR, etcd, exists, failed};
 use crate::files::{Files, read_whole, write_atomically};
 
 /// The name of the file with the [`MemberIdentity`](super::MemberIdentity).
@@ -22,57 +17,6 @@ pub const VERSION: &str = "version";
 /// See [`is_wiped`].
 const WIPED: &str = "member/wiped";
 
-/// The folder that has both files.
-pub(super) fn home(files: &impl Files, root: &Path) -> Result<PathBuf, DataDirError> {
-    let member = root.join(MEMBER_DIR);
-    Ok(match exists(files, &member.join(VERSION))? {
-        true => member,
-        false => root.to_owned(),
-    })
-}
-
-/// Durably moves both files into `member`, in a data directory that this process has locked. It may be interrupted
-/// anywhere, and repeated.
-///
-/// Call it only after the WAL has been opened, which proves that it belongs to this identity, or before there is one.
-pub fn move_into_member(files: &impl Files, root: &Path) -> Result<(), DataDirError> {
-    // Two threads of a server may learn of the new cluster version at once.
-    static MOVING: Mutex<()> = Mutex::new(());
-    let _moving = MOVING.lock();
-    let (member, home) = (root.join(MEMBER_DIR), home(files, root)?);
-    forget_wiped(files, root, &home)?;
-    if home != member {
-        for name in [IDENTITY, VERSION] {
-            let (from, to) = (root.join(name), member.join(name));
-            match read_whole(files, &from) {
-                // An interrupted move may have left the identity of a former owner.
-                Err(error) if name == IDENTITY && error.kind() == io::ErrorKind::NotFound => {
-                    remove(files, &to)?
-                }
-                text => text
-                    .and_then(|it| write_atomically(files, &to, &it))
-                    .map_err(|error| failed("move", &from, error))?,
-            }
-        }
-    }
-    remove_outer(files, root)
-}
-
-/// Removes what a move, or the member whose folder was replaced, has left above `member`.
-fn remove_outer(files: &impl Files, root: &Path) -> Result<(), DataDirError> {
-    let (outer, member) = (root.join(IDENTITY), root.join(MEMBER_DIR));
-    if !exists(files, &outer)? && !exists(files, &root.join(VERSION))? {
-        return Ok(());
-    }
-    // An earlier process may have ended before the inner files were durable.
-    sync_dir(files, &member)?;
-    match read_whole(files, &outer).ok() == read_whole(files, &member.join(IDENTITY)).ok() {
-        true => remove(files, &outer)?,
-        false => set_aside(files, &outer)?,
-    }
-    remove(files, &root.join(VERSION))
-}
-
 /// Whether the folders in `member` are gone. They are created before any identity, and with a separate WAL too.
 pub(super) fn lacks_folders(files: &impl Files, root: &Path) -> Result<bool, DataDirError> {
     Ok(!exists(files, &root.join(SNAP_DIR))? && !exists(files, &root.join(WAL_DIR))?)
@@ -80,8 +24,8 @@ pub(super) fn lacks_folders(files: &impl Files, root: &Path) -> Result<bool, Dat
 
 /// Whether the member's data were deleted, so that an identity which is left must not be used.
 ///
-/// The fact is recorded inside `member`, and the identity stays until there is a new one. So nothing is lost if the folder
-/// was only moved away or not mounted, and comes back.
+/// The fact is recorded inside `member`, and the identity stays until there is a new one. So nothing is lost if the folders
+/// were only moved away or not mounted, and come back.
 pub(super) fn is_wiped(files: &impl Files, root: &Path) -> Result<bool, DataDirError> {
     let has_data = || {
         files
@@ -92,27 +36,22 @@ pub(super) fn is_wiped(files: &impl Files, root: &Path) -> Result<bool, DataDirE
 }
 
 /// Durably records or forgets that fact. Call it before the folders are created again.
-pub(super) fn note_wipe(files: &impl Files, root: &Path, home: &Path) -> Result<(), DataDirError> {
+pub(super) fn note_wipe(files: &impl Files, root: &Path) -> Result<(), DataDirError> {
     let path = root.join(WIPED);
-    if !is_wiped(files, root)? || !exists(files, &home.join(IDENTITY))? {
+    if !is_wiped(files, root)? || !exists(files, &root.join(MEMBER_DIR).join(IDENTITY))? {
         return remove(files, &path);
     }
     tracing::warn!(data_dir = %root.display(),
-        "the folder `member` is gone or empty, so this member starts as one that has lost its disk; if you still have that \
-         folder, stop the member, delete the new `member`, and put the old one in its place");
-    make_dir(files, &root.join(MEMBER_DIR))?;
+        "the folders `member/snap` and `member/wal` are gone, so this member starts as one that has lost its disk; if you still \
+         have them, stop the member, delete the new ones, and put the old ones in their place");
     write_atomically(files, &path, b"").map_err(|error| failed("write", &path, error))
 }
 
 /// Durably sets the identity of a wiped member aside, if there is one, to make room for the next.
-pub(super) fn forget_wiped(
-    files: &impl Files,
-    root: &Path,
-    home: &Path,
-) -> Result<(), DataDirError> {
+pub(super) fn forget_wiped(files: &impl Files, root: &Path) -> Result<(), DataDirError> {
     let path = root.join(WIPED);
     if exists(files, &path)? {
-        set_aside(files, &home.join(IDENTITY))?;
+        set_aside(files, &root.join(MEMBER_DIR).join(IDENTITY))?;
     }
     remove(files, &path)
 }
@@ -149,28 +88,44 @@ pub(super) fn check_owner(files: &impl Files, root: &Path) -> Result<(), DataDir
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         Err(error) => return Err(failed("look at", root, error)),
     }
-    let (version, member) = (home(files, root)?.join(VERSION), root.join(MEMBER_DIR));
-    match read_whole(files, &version) {
-        Ok(text) if text == format!("{LAYOUT_VERSION}\n").as_bytes() => Ok(()),
-        Ok(text) => Err(DataDirError::OtherVersion {
-            path,
-            found: String::from_utf8_lossy(&text[..text.len().min(32)])
-                .trim_end()
-                .to_owned(),
-        }),
-        Err(error) if error.kind() != io::ErrorKind::NotFound => {
-            Err(failed("read", &version, error))
-        }
-        Err(_) if exists(files, &root.join(etcd::DATABASE))? && !etcd::has_marker(root) => {
-            Err(DataDirError::OfEtcd { path })
-        }
-        Err(_) if exists(files, &member.join(IDENTITY))? => Err(DataDirError::Foreign {
+    if has_version(files, root)? {
+        return Ok(());
+    }
+    if exists(files, &root.join(etcd::DATABASE))? && !etcd::has_marker(root) {
+        return Err(DataDirError::OfEtcd { path });
+    }
+    // `rm -r member/*` leaves an empty folder, and so does a volume that is mounted there.
+    let member = root.join(MEMBER_DIR);
+    match exists(files, &member.join(IDENTITY))? || !lacks_folders(files, root)? {
+        true => Err(DataDirError::Foreign {
             path,
             version: member.join(VERSION),
         }),
-        // `rm -r member/*` leaves an empty folder, and so does a volume that is mounted there.
-        Err(_) if !lacks_folders(files, root)? => Err(DataDirError::Foreign { path, version }),
-        Err(_) => Ok(()),
+        false => Ok(()),
+    }
+}
+
+/// Whether `member/version` exists. It fails if the directory has the layout of another release, and changes nothing.
+pub(super) fn has_version(files: &impl Files, root: &Path) -> Result<bool, DataDirError> {
+    if check_version(files, root, &root.join(MEMBER_DIR).join(VERSION))? {
+        return Ok(true);
+    }
+    // Releases before 0.4 may have the file above `member`, and `root` may itself be a copy of that folder.
+    check_version(files, root, &root.join(VERSION)).map(|_| false)
+}
+
+/// Whether `file` exists. It fails if that has another version than this release's.
+fn check_version(files: &impl Files, root: &Path, file: &Path) -> Result<bool, DataDirError> {
+    let text = match read_whole(files, file) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
+        text => text.map_err(|error| failed("read", file, error))?,
+    };
+    let found = String::from_utf8_lossy(&text[..text.len().min(32)]);
+    let (path, found) = (root.to_owned(), found.trim_end().to_owned());
+    match found.parse() {
+        Ok(LAYOUT_VERSION) => Ok(true),
+        Ok(1 | 2) => Err(DataDirError::OldRelease { path }),
+        _ => Err(DataDirError::OtherVersion { path, found }),
     }
 }
 

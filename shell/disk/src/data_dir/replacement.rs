@@ -5,7 +5,8 @@ use std::path::Path;
 
 use super::layout::{self, IDENTITY, VERSION};
 use super::{
-    BACKUP_BOOKMARK, DataDir, DataDirError, SNAP_DIR, WAL_DIR, exists, failed, make_dir, read_owner,
+    BACKUP_BOOKMARK, DataDir, DataDirError, MEMBER_DIR, SNAP_DIR, WAL_DIR, exists, failed,
+    make_dir, read_owner,
 };
 use crate::files::{Files, RealFiles, read_whole, write_atomically};
 use crate::peer_directories;
@@ -22,8 +23,7 @@ impl DataDir {
             Ok(mut files) => files.next().is_none(),
             Err(error) => error.kind() == io::ErrorKind::NotFound,
         };
-        let is_replacing =
-            layout::home(&RealFiles, root).is_ok_and(|it| it.join(RETIRED_IDENTITY).exists());
+        let is_replacing = root.join(MEMBER_DIR).join(RETIRED_IDENTITY).exists();
         root.join("LOCK").exists()
             && is_empty(WAL_DIR)
             && is_empty(SNAP_DIR)
@@ -67,27 +67,23 @@ impl<F: Files> DataDir<F> {
     /// directory gets such a folder of its own. Call it only after the owner's removal has committed.
     pub fn move_aside(&mut self) -> Result<(), DataDirError> {
         if self.identity.take().is_some() {
-            self.rename(&self.home.join(IDENTITY), &self.home.join(RETIRED_IDENTITY))?;
+            let member = self.member_dir();
+            self.rename(&member.join(IDENTITY), &member.join(RETIRED_IDENTITY))?;
         }
         self.finish_moving_aside()
     }
 
     /// Completes a [`DataDir::move_aside`] that a crash has interrupted, if there is one.
     pub fn finish_moving_aside(&self) -> Result<(), DataDirError> {
-        let (files, retired) = (&*self.files, self.home.join(RETIRED_IDENTITY));
+        let (files, member) = (&*self.files, self.member_dir());
+        let retired = member.join(RETIRED_IDENTITY);
         if self.identity.is_some() || !exists(files, &retired)? {
             return Ok(());
         }
-        self.sync_dir(&self.home)?;
-        // A folder is complete when it has the identity.
-        let mut number = 1;
-        while exists(
-            files,
-            &self.root.join(format!("replaced-{number}/identity")),
-        )? {
-            number += 1;
-        }
+        self.sync_dir(&member)?;
+        let number = self.first_incomplete_folder()?;
         let aside = self.root.join(format!("replaced-{number}"));
+        let member_aside = aside.join(MEMBER_DIR);
         let wal_aside = match &self.wal {
             Some(wal) => {
                 // This directory may outlive the other one, and with it the numbers.
@@ -100,12 +96,7 @@ impl<F: Files> DataDir<F> {
             }
             None => aside.join(WAL_DIR),
         };
-        for dir in [
-            &aside,
-            &aside.join("member"),
-            &aside.join(SNAP_DIR),
-            &wal_aside,
-        ] {
+        for dir in [&aside, &member_aside, &aside.join(SNAP_DIR), &wal_aside] {
             make_dir(files, dir)?;
             self.sync_dir(dir.parent().expect("it was joined to one"))?;
         }
@@ -115,14 +106,32 @@ impl<F: Files> DataDir<F> {
                 || it.ends_with(BACKUP_BOOKMARK)
                 || it.extension() == Some("wal".as_ref())
         })?;
-        let version = aside.join(VERSION);
-        read_whole(files, &self.home.join(VERSION))
+        let version = member_aside.join(VERSION);
+        read_whole(files, &member.join(VERSION))
             .and_then(|text| write_atomically(files, &version, &text))
             .map_err(|error| failed("write", &version, error))?;
-        self.rename(&retired, &aside.join(IDENTITY))?;
-        self.sync_dir(&aside)?;
+        self.rename(&retired, &member_aside.join(IDENTITY))?;
+        self.sync_dir(&member_aside)?;
         tracing::warn!(folder = %aside.display(), wal = %wal_aside.display(), "moved the files of the former member aside; delete them when you no longer need them");
-        self.sync_dir(&self.home)
+        self.sync_dir(&member)
+    }
+
+    /// The number of the first folder `replaced-…` without an identity, which is moved last.
+    fn first_incomplete_folder(&self) -> Result<u64, DataDirError> {
+        let mut number = 1;
+        loop {
+            let has = |name| {
+                exists(
+                    &*self.files,
+                    &self.root.join(format!("replaced-{number}/{name}")),
+                )
+            };
+            // The folders of releases before 0.4 stay if an operator replaces only `member`, and must not be overwritten.
+            if !has("member/identity")? && !has("identity")? {
+                return Ok(number);
+            }
+            number += 1;
+        }
     }
 
     fn move_files(

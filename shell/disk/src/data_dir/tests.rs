@@ -94,7 +94,7 @@ fn the_identity_becomes_durable_after_the_names_of_all_directories_above() {
     dir.claim(identity(0xa1, "alpha")).unwrap();
     let synced = &files.synced_dirs()[before..];
     let at = |path: &Path| synced.iter().position(|it| it == path);
-    let identity = at(&root).expect("the identity is durable");
+    let identity = at(&root.join(MEMBER_DIR)).expect("the identity is durable");
     for above in ["a", "b"] {
         let above = temp.path().join(above);
         assert!(at(&above).is_some_and(|it| it < identity), "{synced:?}");
@@ -160,16 +160,29 @@ fn a_directory_of_another_program_or_version_is_an_error() {
 
     let newer = temp.path().join("newer");
     drop(DataDir::open(&newer).unwrap());
-    fs::write(newer.join("version"), b"3\n").unwrap();
-    assert!(matches!(error_for(&newer), DataDirError::OtherVersion { found, .. } if found == "3"));
+    fs::write(newer.join("member/version"), b"4\n").unwrap();
+    assert!(matches!(error_for(&newer), DataDirError::OtherVersion { found, .. } if found == "4"));
 
     let damaged = temp.path().join("damaged");
     drop(DataDir::open(&damaged).unwrap());
-    fs::write(damaged.join("identity"), b"{\"cluster_id\": 1").unwrap();
+    fs::write(damaged.join("member/identity"), b"{\"cluster_id\": 1").unwrap();
     assert!(matches!(
         error_for(&damaged),
         DataDirError::IdentityDamaged { .. }
     ));
+}
+
+#[test]
+fn a_directory_of_a_release_before_0_4_is_refused_even_without_its_data() {
+    for file in ["version", "member/version"] {
+        let temp = TempDir::new().unwrap();
+        fs::create_dir(temp.path().join(MEMBER_DIR)).unwrap();
+        fs::write(temp.path().join(file), b"2\n").unwrap();
+        assert!(matches!(
+            error_for(temp.path()),
+            DataDirError::OldRelease { .. }
+        ));
+    }
 }
 
 #[test]

@@ -37,7 +37,7 @@ impl<F: Files> DataDir<F> {
         match read_whole(&*self.files, &path).and_then(parse) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(error) => Err(failed("read", &path, error)),
-            // Release 0.2.0 leaves the file of a former owner behind.
+            // The file stays behind if an operator replaces the folder `member`.
             Ok(yielded) => Ok(Some(yielded).filter(|it: &Yielded| {
                 self.identity()
                     .is_some_and(|own| own.member_id == it.member_id)

@@ -1,7 +1,7 @@
 //! Sorts the calls that the member thread received together into inputs for the core and requests to the driver.
 
+use metastore_core::api::join::{Answer, Question};
 use metastore_core::api::request::ClientRequest;
-use metastore_core::api::standing::{Answer, Question};
 use metastore_core::member::{Input, InputBatch};
 use metastore_core::state::StateView;
 use tokio::sync::oneshot;

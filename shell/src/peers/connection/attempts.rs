@@ -11,11 +11,11 @@ use anyhow::{Context, Result, bail};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use metastore_core::peers::TUNNEL_AFTER;
-use metastore_core::state::cluster::VERSION;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::PeerConnection;
+use crate::cluster::version::supported_version;
 use crate::config::Url;
 use crate::peers::dial::{self, AcceptedStream, DialError};
 use crate::peers::handshake::Handshake;
@@ -201,7 +201,7 @@ impl PeerConnection {
                 .try_into()
                 .unwrap_or(u64::MAX),
             known: self.peer.directories.borrow().known.clone(),
-            version: VERSION,
+            version: supported_version(),
         }
     }
 

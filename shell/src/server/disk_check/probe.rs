@@ -37,8 +37,7 @@ pub(in crate::server) struct Probe {
     /// The directory of the checkpoints.
     data: Directory,
     wal: Directory,
-    /// The data directory, until the small files have been seen in its folder `member`, and then that folder.
-    home: PathBuf,
+    /// The folder `member`.
     member: PathBuf,
     segments: WalReader<RealFiles>,
     segment_bytes: u64,
@@ -75,7 +74,6 @@ impl Probe {
         Self {
             data,
             wal,
-            home: config.data_dir.clone(),
             member: config.data_dir.join(MEMBER_DIR),
             segments,
             segment_bytes,
@@ -110,9 +108,7 @@ impl Probe {
 
     fn check_data(&mut self, member: &MemberHandle) -> io::Result<Option<Trouble>> {
         self.data.check_same()?;
-        // They may be moved during the first look.
-        self.check_small_files()
-            .or_else(|_| self.check_small_files())?;
+        self.check_small_files()?;
         // A restore leaves a checkpoint with all data. It is gone before the first index file is published.
         let published = Arc::clone(&member.published());
         let files = Arc::clone(published.view.files());
@@ -148,11 +144,8 @@ impl Probe {
     }
 
     /// Looks for the files without which the member does not start.
-    fn check_small_files(&mut self) -> io::Result<()> {
-        if self.member.join(VERSION).exists() {
-            self.home.clone_from(&self.member);
-        }
-        for path in [IDENTITY, VERSION].map(|it| self.home.join(it)) {
+    fn check_small_files(&self) -> io::Result<()> {
+        for path in [IDENTITY, VERSION].map(|it| self.member.join(it)) {
             if fs::metadata(&path).map_err(at(&path))?.len() == 0 {
                 return Err(at(&path)(gone("it is empty")));
             }

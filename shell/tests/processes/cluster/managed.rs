@@ -170,7 +170,7 @@ async fn a_manual_cluster_is_converted_and_shrinks_and_a_stale_list_does_not_und
     assert!(
         cluster.members[3]
             .data_dir()
-            .join("replaced-1/identity")
+            .join("replaced-1/member/identity")
             .exists()
     );
 }
@@ -310,7 +310,12 @@ async fn a_truncated_index_file_counts_as_damage() {
         .filter(|it| it.extension() == Some("index".as_ref()))
         .for_each(|it| fs::write(it, "").unwrap());
     member.start();
-    assert!(member.data_dir().join("replaced-1/identity").exists());
+    assert!(
+        member
+            .data_dir()
+            .join("replaced-1/member/identity")
+            .exists()
+    );
 }
 
 #[test]

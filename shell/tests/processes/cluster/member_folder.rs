@@ -41,44 +41,27 @@ fn run(words: &str, paths: &[&Path]) -> ProcessOutput {
     output
 }
 
-/// Gives a directory the layout of release 0.2.0.
-fn move_files_out(root: &Path) {
-    for name in ["identity", "version"] {
-        fs::rename(root.join("member").join(name), root.join(name)).unwrap();
-    }
-}
-
 #[tokio::test]
 async fn a_member_that_is_removed_added_and_emptied_joins_again() {
     let mut cluster = Cluster::of(3, &["--strict-reconfig-check=false"]);
     cluster.start();
     let (list, members) = (cluster.initial_cluster(), &mut cluster.members);
     put(&members[0], "k", "v").await.unwrap();
-    for has_old_layout in [false, true] {
-        let (root, id) = (members[2].data_dir(), identity_of(&members[2]).member_id);
-        eventually("the move", async || {
-            let is_moved = root.join("member/version").exists() && !root.join("version").exists();
-            is_moved.then_some(()).ok_or(String::new())
-        })
-        .await;
-        members[2].stop();
-        if has_old_layout {
-            move_files_out(&root);
-        }
-        let (first, url) = (&members[0], members[2].peer_url());
-        eventually("the removal", async || {
-            first.connect().await.remove_member(id).await
-        })
-        .await;
-        let add = async || first.connect().await.add_member(&url, false).await;
-        let added = eventually("the addition", add).await;
-        fs::remove_dir_all(root.join("member")).unwrap();
-        members[2].set_cluster(&list, "existing");
-        members[2].start();
-        assert_eq!(identity_of(&members[2]).member_id, added.id);
-        let value = get(&members[2], "k", false).await.unwrap();
-        assert_eq!(value.as_deref(), Some("v"));
-    }
+    let (root, id) = (members[2].data_dir(), identity_of(&members[2]).member_id);
+    members[2].stop();
+    let (first, url) = (&members[0], members[2].peer_url());
+    eventually("the removal", async || {
+        first.connect().await.remove_member(id).await
+    })
+    .await;
+    let add = async || first.connect().await.add_member(&url, false).await;
+    let added = eventually("the addition", add).await;
+    fs::remove_dir_all(root.join("member")).unwrap();
+    members[2].set_cluster(&list, "existing");
+    members[2].start();
+    assert_eq!(identity_of(&members[2]).member_id, added.id);
+    let value = get(&members[2], "k", false).await.unwrap();
+    assert_eq!(value.as_deref(), Some("v"));
 }
 
 #[tokio::test]
@@ -111,39 +94,21 @@ async fn a_copy_of_the_folder_is_a_backup_and_a_restored_folder_can_be_moved_int
     );
     run(&restore, &[&restored, &file]);
     for source in [restored.join("member"), copy] {
-        // The identity that stays behind is another one for the restored folder.
-        move_files_out(&root);
         fs::remove_dir_all(&member).unwrap();
         fs::rename(source, &member).unwrap();
         assert_eq!(value_after_start(&mut server).await.unwrap(), "saved");
     }
-    move_files_out(&root);
     fs::remove_dir_all(&member).unwrap();
     run(&restore, &[&root, &file]);
     assert_eq!(value_after_start(&mut server).await.unwrap(), "saved");
 }
 
 #[tokio::test]
-async fn an_outer_identity_is_not_adopted_with_the_wal_of_another_member() {
-    let (mut server, other) = (with_key("own", &[]).await, with_key("other", &[]).await);
-    let root = server.data_dir();
-    move_files_out(&root);
-    move_files_out(&other.data_dir());
-    fs::remove_dir_all(root.join("member")).unwrap();
-    fs::rename(other.data_dir().join("member"), root.join("member")).unwrap();
-    server.run_to_error();
-    assert!(!root.join("member/identity").exists());
-    fs::copy(other.data_dir().join("identity"), root.join("identity")).unwrap();
-    assert_eq!(value_after_start(&mut server).await.unwrap(), "other");
-}
-
-#[tokio::test]
-async fn a_start_on_the_wrong_folder_leaves_the_outer_files_alone() {
+async fn a_start_on_the_wrong_folder_leaves_the_separate_wal_alone() {
     let wal = tempfile::tempdir().unwrap();
     let mut server = with_key("own", &[&format!("--wal-dir={}", wal.path().display())]).await;
     let (root, other) = (server.data_dir(), with_key("other", &[]).await);
     let (member, away) = (root.join("member"), root.with_file_name("away"));
-    move_files_out(&root);
     fs::rename(&member, &away).unwrap();
     fs::rename(other.data_dir().join("member"), &member).unwrap();
     server.run_to_error();
@@ -154,42 +119,20 @@ async fn a_start_on_the_wrong_folder_leaves_the_outer_files_alone() {
 
 #[tokio::test]
 async fn a_separate_wal_without_its_member_stops_every_start_until_the_folder_is_back() {
-    for has_old_layout in [false, true] {
-        let wal = tempfile::tempdir().unwrap();
-        let mut server = with_key("v", &[&format!("--wal-dir={}", wal.path().display())]).await;
-        if has_old_layout {
-            move_files_out(&server.data_dir());
-        }
-        let (member, away) = (
-            server.data_dir().join("member"),
-            server.data_dir().with_file_name("away"),
-        );
-        fs::rename(&member, &away).unwrap();
-        for _ in 0..2 {
-            let log = server.run_to_error().stderr;
-            assert!(log.contains("there is already a WAL"), "{log}");
-        }
-        fs::remove_dir_all(&member).unwrap();
-        fs::rename(away, member).unwrap();
-        assert_eq!(value_after_start(&mut server).await.unwrap(), "v");
+    let wal = tempfile::tempdir().unwrap();
+    let mut server = with_key("v", &[&format!("--wal-dir={}", wal.path().display())]).await;
+    let (member, away) = (
+        server.data_dir().join("member"),
+        server.data_dir().with_file_name("away"),
+    );
+    fs::rename(&member, &away).unwrap();
+    for _ in 0..2 {
+        let log = server.run_to_error().stderr;
+        assert!(log.contains("there is already a WAL"), "{log}");
     }
-}
-
-/// For all that this member knows, the others run release 0.2.0, and it may be rolled back.
-#[tokio::test]
-async fn the_files_stay_above_the_folder_until_the_cluster_version_is_known() {
-    let mut cluster = Cluster::of(3, &[]);
-    let first = &mut cluster.members[0];
-    first.spawn();
-    let root = first.data_dir();
-    // The thread that moves them has run by the time that the member serves its metrics.
-    eventually("the metrics", async || {
-        let is_serving = std::net::TcpStream::connect(first.client_address()).is_ok();
-        is_serving.then_some(()).ok_or_else(|| first.stderr())
-    })
-    .await;
-    metastore_test_support::http_client::get(first.client_address(), "/metrics").await;
-    assert!(root.join("identity").exists() && !root.join("member/version").exists());
+    fs::remove_dir_all(&member).unwrap();
+    fs::rename(away, member).unwrap();
+    assert_eq!(value_after_start(&mut server).await.unwrap(), "v");
 }
 
 /// Two containers whose volume is mounted at `member` share that folder too, and each has a `LOCK` of its own.

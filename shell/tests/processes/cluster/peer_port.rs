@@ -5,9 +5,10 @@ use std::time::Duration;
 
 use futures_util::stream;
 use metastore_core::raft::PEER_PROTOCOL;
+use metastore_core::state::cluster::VERSION;
 use metastore_proto::metastorepb::OverviewRequest;
 use metastore_proto::peer::peer_client::PeerClient;
-use metastore_proto::peer::{ListMembersRequest, MessageBatch};
+use metastore_proto::peer::{JoinMessage, ListMembersRequest, MessageBatch};
 use metastore_test_support::{
     cluster::{Cluster, get, put, status},
     connection::single_threaded_runtime,
@@ -48,6 +49,7 @@ async fn send(member: &ServerProcess, (from, directory): (u64, u64), messages: V
         ("metastore-process", process),
         ("metastore-to", to),
         ("metastore-ack-delay-ms", 10),
+        ("metastore-supported-version", VERSION.into()),
     ] {
         let value = value.to_string().parse().expect("a number is plain text");
         request.metadata_mut().insert(name, value);
@@ -114,4 +116,27 @@ fn most_memory(member: &ServerProcess) -> u64 {
     let kilobytes = peak.and_then(|peak| peak.trim().strip_suffix(" kB"));
     let kilobytes: u64 = kilobytes.expect("a size").trim().parse().expect("a number");
     kilobytes << 10
+}
+
+/// Release 0.3.0 speaks version 3 of the protocol, and names none in a Join call.
+#[tokio::test]
+async fn a_peer_of_a_release_before_0_4_is_refused_with_advice() {
+    let mut member = ServerProcess::metastore(&[]);
+    member.start();
+    let endpoint = Endpoint::from_shared(member.peer_url()).expect("a URL");
+    let mut peer = PeerClient::new(endpoint.connect().await.expect("a peer port"));
+    let mut request = Request::new(stream::iter([MessageBatch::default()]));
+    request
+        .metadata_mut()
+        .insert("metastore-protocol", 3.into());
+    let delivered = peer.deliver(request).await.map(drop);
+    let joined = peer.join(JoinMessage::default()).await.map(drop);
+    for refusal in [delivered, joined].map(Result::unwrap_err) {
+        assert!(
+            refusal
+                .message()
+                .contains("the sender runs a release before 0.4"),
+            "{refusal}"
+        );
+    }
 }

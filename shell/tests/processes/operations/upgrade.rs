@@ -1,107 +1,108 @@
-//! Data directories from release 0.2.0 and later must still open. `data/make.sh` creates such an archive with the binary
-//! of a release.
+//! Upgrades and rollbacks, between this release and the imaginary next one that a debug build can act as.
 
 use std::process::Command;
 
-use metastore_core::state::cluster::{OLDEST_VERSION, VERSION};
-use metastore_test_support::http_client::get;
-use metastore_test_support::json_client::{JsonClient, bytes, key};
-use metastore_test_support::server_process::{ServerProcess, program_under_test, run_to_exit};
-use serde_json::{Value, json};
+use metastore_core::state::cluster::{TEST_VERSION, TEST_VERSION_USER, VERSION};
+use metastore_test_support::cluster::{Cluster, get, put};
+use metastore_test_support::eventually::eventually;
+use metastore_test_support::http_client;
+use metastore_test_support::server_process::{
+    ProcessOutput, ServerProcess, program_under_test, run_to_exit,
+};
 
-use super::at_root;
+const NEXT_VERSION: &str = "METASTORE_TEST_NEXT_VERSION";
 
-/// `version` is the name of an archive.
-fn with_data_of(version: impl std::fmt::Display) -> ServerProcess {
-    let server = ServerProcess::metastore(&[]);
-    let (archive, folder) = (
-        at_root(&format!("shell/tests/data/version-{version}.tar.gz")),
-        server.data_dir().with_file_name(""),
-    );
-    let unpacked = run_to_exit(
-        Command::new("tar")
-            .arg("-xzf")
-            .arg(archive)
-            .current_dir(&folder),
-    );
-    assert!(unpacked.status.success(), "{unpacked:?}");
-    server
+fn install(member: &mut ServerProcess, version: u32) {
+    member.set_variable(NEXT_VERSION, if version == VERSION { "0" } else { "1" });
+}
+
+/// Starts a stopped member with the release that has this version, and writes the key `step` through it.
+async fn start_as(member: &mut ServerProcess, version: u32, step: &str) {
+    install(member, version);
+    member.start();
+    eventually("a write", async || put(member, step, "written").await).await;
+}
+
+/// Asks for the one feature of the next release.
+fn use_new_feature(member: &ServerProcess) -> ProcessOutput {
+    let mut command = Command::new(program_under_test());
+    command.args(["quota", "set-rate", TEST_VERSION_USER, "5", "--endpoints"]);
+    run_to_exit(command.arg(member.client_url()))
+}
+
+async fn has_version(member: &ServerProcess, version: u32) -> Result<(), String> {
+    let (_, metrics) = http_client::get(member.client_address(), "/metrics").await;
+    let mut lines = metrics.lines();
+    match lines.find_map(|it| it.strip_prefix("metastore_cluster_version ")) {
+        Some(found) if found == version.to_string() => Ok(()),
+        found => Err(format!("{} has the version {found:?}", member.name())),
+    }
+}
+
+async fn assert_not_upgraded(members: &[ServerProcess]) {
+    for member in members {
+        let refused = use_new_feature(member);
+        assert!(
+            refused.stderr.contains("upgrade all members first"),
+            "{refused:?}"
+        );
+        has_version(member, VERSION).await.unwrap();
+    }
 }
 
 #[tokio::test]
-async fn the_data_directory_of_each_version_opens_with_the_state_that_it_had() {
-    // The log of the first archive still has entries of version 2, which follow other rules.
-    let current = (OLDEST_VERSION..=VERSION).map(|it| it.to_string());
-    for version in ["2-to-6".to_owned()].into_iter().chain(current) {
-        let mut server = with_data_of(&version);
-        let hash = std::fs::read(server.data_dir().with_file_name("hash.json")).unwrap();
-        server.spawn();
-        server.wait_until_ready();
-        let mut client = JsonClient::new(&server.client_url());
-        client.call("Range", key("a")).await.unwrap_err();
-        client = client.log_in("root").await;
-        assert_eq!(
-            client.ok("Alarm", json!({})).await["alarms"][0]["memberID"],
-            "7"
-        );
-        let quotas = client.ok("SetQuotas", json!({})).await;
-        assert_eq!(quotas["prefixes"][0]["allowed_bytes"], "1000000");
-        assert_eq!(quotas["users"][0]["user"], "app");
-        let before: Value = serde_json::from_slice(&hash).unwrap();
-        assert_eq!(
-            client.ok("HashKV", json!({})).await["hash"]
-                .as_u64()
-                .unwrap(),
-            before[0]["HashKV"]["hash"]
-        );
-        let lease = client.ok("Range", key("leased")).await["kvs"][0]["lease"].take();
-        assert_eq!(
-            client
-                .ok("LeaseTimeToLive", json!({"ID": lease, "keys": true}))
-                .await["keys"][0],
-            bytes("leased")
-        );
-        client.ok("RoleAdd", json!({"name": "new"})).await;
-        assert!(
-            get(server.client_address(), "/metrics")
-                .await
-                .1
-                .contains(&format!("metastore_cluster_version {VERSION}\n"))
-        );
-        if version != VERSION.to_string() {
-            let message = format!("the cluster version is now {VERSION}");
-            super::logged(&server, &[&message]).await;
+#[cfg_attr(
+    not(debug_assertions),
+    ignore = "a release build cannot act as the next release"
+)]
+async fn a_rolling_upgrade_can_be_rolled_back_until_all_members_run_the_new_release() {
+    let mut cluster = Cluster::of(3, &[]);
+    cluster.start();
+    let members = &mut cluster.members;
+    for (at, step) in [(0, "first"), (1, "second")] {
+        members[at].stop();
+        start_as(&mut members[at], TEST_VERSION, step).await;
+    }
+    assert_not_upgraded(members).await;
+
+    // The last member is upgraded while the first is down for its rollback, so each has run the new release at some time.
+    members[0].stop();
+    members[2].stop();
+    start_as(&mut members[2], TEST_VERSION, "third").await;
+    assert_not_upgraded(&members[1..]).await;
+    start_as(&mut members[0], VERSION, "rollback").await;
+    assert_not_upgraded(members).await;
+
+    members[0].stop();
+    start_as(&mut members[0], TEST_VERSION, "last").await;
+    for member in &*members {
+        eventually("the new version", async || {
+            has_version(member, TEST_VERSION).await
+        })
+        .await;
+        super::logged(
+            member,
+            &[&format!("the cluster version is now {TEST_VERSION}")],
+        )
+        .await;
+        let used = use_new_feature(member);
+        assert!(used.status.success(), "{used:?}");
+        for step in ["first", "second", "third", "rollback", "last"] {
+            assert_eq!(
+                get(member, step, false).await.unwrap().as_deref(),
+                Some("written")
+            );
         }
     }
-}
 
-#[test]
-fn the_data_of_a_release_before_0_2_0_is_refused_unchanged() {
-    for version in [0, 2, 5] {
-        let mut server = with_data_of(version);
-        let folder = server.data_dir().to_owned();
-        let files = || {
-            let mut find = Command::new("find");
-            run_to_exit(find.arg(&folder).args(["-printf", "%p %s %T@\n"])).stdout
-        };
-        let before = files();
-        let log = server.run_to_error().stderr;
-        assert!(
-            log.contains("Run release 0.2.0 on all members first"),
-            "{log}"
-        );
-        let mut check = Command::new(program_under_test());
-        let checked = run_to_exit(check.arg("check").arg(&folder));
-        assert!(checked.stderr.contains("before 0.2.0"), "{checked:?}");
-        assert_eq!(files(), before);
-    }
-}
-
-/// The archive is of a build in which only `VERSION` was changed.
-#[test]
-fn the_data_of_a_newer_version_is_not_served() {
-    let log = with_data_of(999).run_to_error().stderr;
-    assert!(log.contains("the cluster has version 999"), "{log}");
+    members[0].stop();
+    install(&mut members[0], VERSION);
+    let log = members[0].run_to_error().stderr;
+    assert!(
+        log.contains(&format!("the cluster has version {TEST_VERSION}")),
+        "{log}"
+    );
     assert!(log.contains("upgrade this member"), "{log}");
     assert!(!log.contains("ready to serve"), "{log}");
+    start_as(&mut members[0], TEST_VERSION, "again").await;
 }

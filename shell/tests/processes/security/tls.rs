@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures_util::stream;
 use metastore_core::raft::PEER_PROTOCOL;
+use metastore_core::state::cluster::VERSION;
 use metastore_proto::peer::MessageBatch;
 use metastore_proto::peer::peer_client::PeerClient;
 use metastore_test_support::certificates::Authority;
@@ -227,9 +228,13 @@ async fn delivers(
     request
         .metadata_mut()
         .insert("metastore-directory", (*directory).into());
-    request
-        .metadata_mut()
-        .insert("metastore-ack-delay-ms", 10.into());
+    for (name, value) in [
+        ("metastore-ack-delay-ms", 10),
+        ("metastore-process", 0),
+        ("metastore-supported-version", VERSION),
+    ] {
+        request.metadata_mut().insert(name, value.into());
+    }
     for (name, id) in [
         ("metastore-cluster", &ids[0]["cluster_id"]),
         ("metastore-to", &ids[0]["member_id"]),

@@ -2,6 +2,7 @@
 
 mod encryption;
 mod histories;
+mod old_releases;
 mod pruning;
 mod s3;
 

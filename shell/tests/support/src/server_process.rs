@@ -177,11 +177,9 @@ impl ServerProcess {
         resize
     }
 
-    /// Whether its data directory has an identity. The file moves inwards while the server runs.
+    /// Whether its data directory has an identity.
     pub fn has_identity(&self) -> bool {
-        ["identity", "member/identity"]
-            .iter()
-            .any(|it| self.data_dir().join(it).exists())
+        self.data_dir().join("member/identity").exists()
     }
 
     /// Removes its data directory.

@@ -3,6 +3,7 @@
 use metastore_core::api::alarm::{Alarm, AlarmChange};
 use metastore_core::api::auth::{AuthChange, UserPassword};
 use metastore_core::api::command::Request;
+use metastore_core::state::cluster::TEST_VERSION_USER;
 use metastore_proto::authpb::Permission;
 use metastore_proto::etcdserverpb::{
     AuthRoleGrantPermissionRequest, AuthRoleRevokePermissionRequest, AuthUserGrantRoleRequest,
@@ -102,7 +103,7 @@ impl Draw<'_> {
                 (member_id, if self.odds(800) { kind } else { alarm.kind });
         }
         // A NOSPACE alarm like those that a full store raises, which end when space is freed.
-        if alarm.kind == 1 && self.model.cluster.version > 0 && self.odds(150) {
+        if alarm.kind == 1 && self.odds(150) {
             alarm.until_bytes = Some(self.model.usage().bytes);
         }
         Request::Alarm(AlarmChange { alarm, is_active })
@@ -128,6 +129,7 @@ impl Draw<'_> {
         let users = match self.client.rng.index(100) {
             0 => (0..=1024).map(|it| limit(it.to_string(), 1)).collect(),
             1..40 => vec![limit(self.name(), self.pick(&[0, 1, 50]))],
+            40..55 => vec![limit(TEST_VERSION_USER.into(), self.pick(&[0, 50]))],
             _ => Vec::new(),
         };
         Request::Quotas(Quotas { prefixes, users })

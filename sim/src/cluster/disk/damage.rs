@@ -93,7 +93,7 @@ impl Disk {
         let name = |place: usize| segments[place].0.display().to_string();
         let (named, what) = match rng.index(8) {
             0 if self.last_index > 0 => {
-                self.lose(&Path::new(DATA_DIR).join("identity"));
+                self.lose(&Path::new(DATA_DIR).join("member/identity"));
                 ("`identity`".to_owned(), "the identity is lost".to_owned())
             }
             1 => {
@@ -137,7 +137,7 @@ impl Disk {
     fn settled_segments(&self) -> Option<Vec<(PathBuf, u64)>> {
         self.files.with_cache(PageCache::write_back);
         self.files
-            .metadata(&Path::new(DATA_DIR).join("identity"))
+            .metadata(&Path::new(DATA_DIR).join("member/identity"))
             .ok()?;
         Some(self.segments()).filter(|it| !it.is_empty())
     }

@@ -233,36 +233,18 @@ fn no_crashes_during_the_first_start_leave_a_directory_that_is_refused() {
 }
 
 #[test]
-fn no_crashes_during_the_move_into_the_folder_member_lose_the_identity() {
-    let identity = MemberIdentity::new(1, 2, "m2".into());
-    for seed in 0..5_000 {
-        let mut disk = disk(seed);
-        let claimed = open(&disk.files).and_then(|mut it| it.claim(identity.clone()));
-        claimed.expect("nothing fails");
-        for _ in 0..3 {
-            let moved = || open(&disk.files).and_then(|mut it| it.move_into_member());
-            disk.files.interrupt(|| moved().is_ok());
-            if disk.rng.permille(500) {
-                disk.lose_power();
-            }
-        }
-        disk.lose_power();
-        let data = open(&disk.files).unwrap_or_else(|it| panic!("seed {seed}: {it}"));
-        assert_eq!(data.identity(), Some(&identity), "seed {seed}");
-    }
-}
-
-#[test]
 fn no_crashes_after_a_wipe_bring_the_former_identity_back_or_lose_the_next() {
     let [former, next] = [2, 3].map(|it| MemberIdentity::new(1, it, "m2".into()));
-    let (root, whole) = (Path::new(DATA_DIR), disk(0));
+    let (member, whole) = (Path::new(DATA_DIR).join("member"), disk(0));
     open(&whole.files)
         .and_then(|mut it| it.claim(former))
         .expect("nothing fails");
     for seed in 0..3_000 {
         let mut disk = disk(seed);
-        disk.files.create_dir(root).expect("a folder");
-        for path in ["identity", "version"].map(|it| root.join(it)) {
+        for folder in [Path::new(DATA_DIR), &member] {
+            disk.files.create_dir(folder).expect("a folder");
+        }
+        for path in ["identity", "version"].map(|it| member.join(it)) {
             let text = whole.contents(whole.files.open(&path, false).expect("a file"));
             write_atomically(&*disk.files, &path, &text).expect("written");
         }

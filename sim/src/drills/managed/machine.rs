@@ -6,8 +6,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use madsim::task::spawn_local;
-use metastore_core::api::join::ClusterDescription;
-use metastore_core::api::standing::{Answer, Question};
+use metastore_core::api::join::{Answer, ClusterDescription, Question};
 use metastore_core::member::Input;
 use metastore_core::survey::joiner::{Decision, Joiner, Owner};
 

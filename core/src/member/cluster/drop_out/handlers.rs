@@ -1,6 +1,5 @@
 //! Passes the member's inputs to [`DropOut`](super::DropOut), and performs what that decides.
 
-use super::has_quorum_rule;
 use super::quorum::{evidence_time, has_sound_quorum, notice_of};
 use crate::config::MemoryShares;
 use crate::member::Member;
@@ -128,8 +127,7 @@ impl Member {
     }
 
     pub(in crate::member) fn send_notice(&mut self, leader: u64) {
-        let is_understood = || self.cluster.drop_out.knows_quorum_rule(&self.cx);
-        if let Some(notice) = self.notice().filter(|_| is_understood()) {
+        if let Some(notice) = self.notice() {
             self.cx.send(leader, 0, Forwarded::Notice(notice));
         }
     }
@@ -164,7 +162,7 @@ impl Member {
 
     /// Returns whether a message of raft is worth sending. The receiver of a snapshot first learns its size.
     pub(in crate::member) fn prepare_sending(&mut self, to: u64, message: &PeerMessage) -> bool {
-        if message.chunk_number() == Some(0) && has_quorum_rule(&self.cx) {
+        if message.chunk_number() == Some(0) {
             self.send_outlook(to, self.outlook());
         }
         message.entries().is_empty() || notice_of(&self.cx, to).is_none_or(|it| it.takes_entries)

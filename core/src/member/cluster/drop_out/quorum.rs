@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use super::has_quorum_rule;
 use crate::api::command::{Absence, Request};
 use crate::member::context::Context;
 use crate::quorum::is_quorum;
@@ -59,7 +58,7 @@ impl Absences {
     pub(super) fn poll(&mut self, cx: &Context) -> Option<Request> {
         let data = cx.state_machine.borrow();
         let (state, recorded) = (&data.state, &data.state.cluster().absent);
-        if self.is_proposed || !has_quorum_rule(cx) {
+        if self.is_proposed {
             return None;
         }
         let active = cx.followers().active;

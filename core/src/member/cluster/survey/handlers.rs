@@ -5,40 +5,30 @@ use std::time::Duration;
 use super::standing::{checksums_of, own_list};
 use super::{Action, refusals};
 use crate::api::command::Request;
-use crate::api::join::MemberList;
-use crate::api::standing::{Answer, Details, Question, Yielded};
+use crate::api::join::{Answer, MemberList, Question};
+use crate::api::standing::Yielded;
 use crate::member::requests::pending_proposals::Proposer;
 use crate::member::{Member, Stop};
 use crate::raft::RESTORED_INDEX;
 use crate::raft::metrics::RaftStatus;
 use crate::raft::network::Reply;
 use crate::raft::types::Vote;
-use crate::state::cluster::SURVEY_SINCE;
 
 impl Member {
     /// Answers another process. Afterwards, pass the question as [`Input::Question`](crate::member::Input::Question).
     pub fn answer(&self, question: &Question) -> Answer {
         let mut own = self.cluster.survey.standing(&self.cx);
         own.confirmed_reads = self.requests.read_index.confirmed();
-        let caller = question.details.standing.as_ref();
+        let caller = question.standing.as_ref();
         if let Some(rival) = caller.filter(|it| it.history.differs_from(own.history)) {
             own.callers_checksums = checksums_of(&self.cx, rival.revision);
         }
-        Answer {
-            response: self
-                .cluster
-                .reconciler
-                .response(&self.cx, &question.request),
-            details: Details {
-                standing: Some(own),
-                ..Details::default()
-            },
-        }
+        self.cluster.reconciler.answer(&self.cx, question, own)
     }
 
-    pub(in crate::member) fn handle_question(&mut self, Question { request, details }: Question) {
+    pub(in crate::member) fn handle_question(&mut self, question: Question) {
         let own = self.cluster.survey.standing(&self.cx);
-        if let Some(caller) = &details.standing {
+        if let Some(caller) = &question.standing {
             self.cluster.survey.handle_call(&self.cx, &own, caller);
             let serves = caller.has_leader && caller.addresses().any(|it| own.member.is(it));
             self.stop_if_outgrown(caller.member.id, serves);
@@ -48,8 +38,8 @@ impl Member {
         }
         let is_for_others = |it| own.history.differs_from(it);
         if !self.is_stopped
-            && !details.addressee.is_some_and(is_for_others)
-            && let Some(change) = self.cluster.reconciler.handle_request(&self.cx, request)
+            && !question.addressee.is_some_and(is_for_others)
+            && let Some(change) = self.cluster.reconciler.handle_request(&self.cx, question)
         {
             self.requests.membership_changes.reconcile(&self.cx, change);
         }
@@ -145,13 +135,7 @@ impl Member {
     }
 
     pub(in crate::member) fn stop_if_removed(&mut self, is_raft_leader: bool) {
-        // A member that would give up its files leaves the word of release 0.2.0 to the survey, which can tell a force.
-        let may_be_forked = || {
-            let may_hear_old_release =
-                (1..SURVEY_SINCE).contains(&self.cx.published.cluster.version);
-            may_hear_old_release && !own_list(&self.cx).is_empty()
-                || self.cluster.survey.has_found_fork(&self.cx)
-        };
+        let may_be_forked = || self.cluster.survey.has_found_fork(&self.cx);
         if !self.is_stopped
             && self
                 .cluster

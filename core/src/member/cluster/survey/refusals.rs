@@ -59,14 +59,13 @@ impl Refusals {
         }
     }
 
-    /// Takes note of a member's answer. `other` is `None` for release 0.2.0, which cannot tell.
-    pub(super) fn handle_answer(&mut self, id: u64, own: &Standing, other: Option<&Standing>) {
-        let is_apart = |it: &Standing| {
-            it.history.differs_from(own.history) || it.membership_index < own.membership_index
-        };
-        if let Some(refusal) = self.0.get_mut(&id) {
+    /// Takes note of a member's answer.
+    pub(super) fn handle_answer(&mut self, own: &Standing, other: &Standing) {
+        let is_apart = other.history.differs_from(own.history)
+            || other.membership_index < own.membership_index;
+        if let Some(refusal) = self.0.get_mut(&other.member.id) {
             let may_serve = own.has_leader || own.voters().count() == 1;
-            refusal.is_confirmed = other.is_none_or(|it| !may_serve && !is_apart(it));
+            refusal.is_confirmed = !may_serve && !is_apart;
         }
     }
 

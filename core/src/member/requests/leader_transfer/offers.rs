@@ -12,7 +12,7 @@ use std::time::Duration;
 use super::is_close;
 use crate::member::context::Context;
 use crate::member::{Member, Output, Report};
-use crate::raft::message::{Forwarded, LEADERSHIP_OFFER};
+use crate::raft::message::Forwarded;
 use crate::raft::metrics;
 
 // These three times are in election timeouts.
@@ -63,8 +63,7 @@ impl Member {
             && std::mem::replace(&mut offers.offered_at, now) < now
         {
             for to in self.successors() {
-                self.cx
-                    .send(to, LEADERSHIP_OFFER, Forwarded::LeadershipCheck { term });
+                self.cx.send(to, 0, Forwarded::LeadershipOffer { term });
             }
         }
     }
@@ -77,11 +76,8 @@ impl Member {
             || self.has_damaged_state()
             || cx.published.committed > cx.applied() + cx.config.limits.transfer_entries;
         if !is_unwilling && !is_unsound && (cx.leader(), cx.term()) == (Some(leader), term) {
-            self.cx.send(
-                leader,
-                LEADERSHIP_OFFER,
-                Forwarded::LeadershipConfirmed { term },
-            );
+            self.cx
+                .send(leader, 0, Forwarded::LeadershipAccepted { term });
         }
     }
 

@@ -24,7 +24,7 @@ pub(super) fn holds(view: &View, compare: &Compare, work: &mut Work) -> Result<b
     let mut exists = false;
     let records = view.newest_retained(KeyRange::new(&compare.key, &compare.range_end));
     for (visited, record) in records.enumerate() {
-        work.add(scan_cost(record, compare, work.counts_whole_values))?;
+        work.add(scan_cost(record, compare))?;
         if record.is_tombstone() {
             continue;
         }
@@ -50,11 +50,11 @@ pub(super) fn holds(view: &View, compare: &Compare, work: &mut Work) -> Result<b
 }
 
 /// The cost of comparing one key. A value that some member may have evicted is read in full, because of its checksum.
-fn scan_cost(record: &Record, compare: &Compare, counts_whole_values: bool) -> u64 {
+fn scan_cost(record: &Record, compare: &Compare) -> u64 {
     let is_read =
         compare.target == CompareTarget::Value as i32 && record.value_len() > INLINE_BYTES_MAX;
     let bytes = match &compare.target_union {
-        _ if is_read && counts_whole_values => record.value_len(),
+        _ if is_read => record.value_len(),
         Some(TargetUnion::Value(given)) => record.value_len().min(given.len()),
         _ => 0,
     };

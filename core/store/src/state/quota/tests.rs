@@ -48,14 +48,14 @@ impl State {
     /// A state whose member 1 has published this backend quota.
     pub(in crate::state) fn with_quota(bytes: u64) -> Self {
         let mut state = Self::new();
-        state.publish_limits(1, VERSION, bytes, 0);
+        state.publish_limits(1, bytes, 0);
         state
     }
 
-    fn publish_limits(&mut self, member_id: u64, version: u32, backend: u64, memory: u64) {
+    fn publish_limits(&mut self, member_id: u64, backend: u64, memory: u64) {
         let attributes = MemberAttributes {
             member_id,
-            version,
+            version: VERSION,
             directory_id: member_id,
             backend_quota_bytes: backend,
             memory_quota_bytes: memory,
@@ -123,9 +123,8 @@ fn a_transaction_is_charged_for_its_more_expensive_branch_and_for_the_values_tha
 }
 
 #[test]
-fn below_version_4_small_requests_that_write_large_values_again_stay_within_the_memory() {
-    let mut state = State::new();
-    state.publish_limits(1, 3, 0, QUOTA);
+fn small_requests_that_write_large_values_again_stay_within_the_quota() {
+    let mut state = State::with_quota(QUOTA);
     let keys = ["a", "b", "c"];
     for key in keys {
         state.run(Request::Put(put(key, 100_000))).unwrap();
@@ -134,34 +133,16 @@ fn below_version_4_small_requests_that_write_large_values_again_stay_within_the_
     let errors: Vec<_> = (0..90)
         .filter_map(|_| state.space_error(again.clone()))
         .collect();
-    assert_eq!(errors, vec![SpaceError::Memory; 87]);
-    assert!(state.kv().memory_bytes() < QUOTA + QUOTA / 4);
-    state.publish_limits(1, 4, 0, QUOTA);
-    assert_eq!(
-        state.space_error(again),
-        None,
-        "the values may leave memory now"
-    );
-}
-
-#[test]
-fn below_version_3_apply_refuses_nothing() {
-    let mut state = State::new();
-    state.publish_limits(1, 2, 0, 1000);
-    assert_eq!(state.space_error(Request::Put(put("a", 5000))), None);
-    state.publish_limits(1, 3, 0, 1000);
-    assert_eq!(
-        state.space_error(Request::Put(put("b", 0))),
-        Some(SpaceError::Memory)
-    );
+    assert_eq!(errors, vec![SpaceError::Backend; 87]);
+    assert!(state.used() < QUOTA + QUOTA / 4);
 }
 
 #[test]
 fn the_smallest_limit_of_any_voter_applies() {
     let mut state = State::with_quota(QUOTA);
     state.set_learners(BTreeSet::from([3]));
-    state.publish_limits(2, VERSION, 5000, 0);
-    state.publish_limits(3, VERSION, 1000, 0);
+    state.publish_limits(2, 5000, 0);
+    state.publish_limits(3, 1000, 0);
     let backend = |state: &State| state.limits().backend.map(|it| (it.member, it.bytes));
     assert_eq!(backend(&state), Some((2, 5000)));
     state.set_learners(BTreeSet::new());
@@ -173,7 +154,7 @@ fn nospace_is_raised_by_a_refused_entry_and_ends_with_a_compaction_or_a_higher_q
     let mut state = State::with_quota(QUOTA);
     state.fill("k");
     assert_eq!(state.cluster().alarms.len(), 1);
-    state.publish_limits(1, VERSION, 2 * QUOTA, 0);
+    state.publish_limits(1, 2 * QUOTA, 0);
     assert_eq!(state.cluster().alarms, []);
 
     state.fill("k");
@@ -196,7 +177,7 @@ fn nospace_for_a_large_write_blocks_no_other_and_ends_when_that_write_would_fit(
     );
     assert_eq!(state.space_error(Request::Put(put("small", 100))), None);
     for (quota, alarms) in [(QUOTA, 1), (2 * QUOTA, 1), (3 * QUOTA, 0)] {
-        state.publish_limits(1, VERSION, quota, 0);
+        state.publish_limits(1, quota, 0);
         assert_eq!(state.cluster().alarms.len(), alarms, "{quota}");
     }
 }
@@ -298,7 +279,7 @@ fn fill_memory(state: &mut State, like: &PutRequest, mut visit: impl FnMut(&Stat
 fn the_capacity_is_right_within_a_fifth_once_a_tenth_is_used() {
     for value_bytes in [0, 100, 256, 1000, 30_000] {
         let (mut state, mut estimates) = (State::new(), Vec::new());
-        state.publish_limits(1, VERSION, 0, QUOTA / 2);
+        state.publish_limits(1, 0, QUOTA / 2);
         fill_memory(&mut state, &put("k", value_bytes), |it| {
             estimates.extend(it.usage().bytes_max(it.limits()))
         });
@@ -316,40 +297,12 @@ fn the_capacity_is_right_within_a_fifth_once_a_tenth_is_used() {
 fn the_tombstones_of_a_full_store_fit_into_their_reserve() {
     for like in [put("", 0), put("k", 256), put(&"k".repeat(2000), 0)] {
         let mut state = State::new();
-        state.publish_limits(1, VERSION, 0, QUOTA);
+        state.publish_limits(1, 0, QUOTA);
         fill_memory(&mut state, &like, |_| ());
         let full = state.usage().memory_bytes;
         state.run(delete_all()).unwrap();
         assert_eq!(state.usage().memory_bytes, full);
         let stored: usize = state.kv().view().retained().map(Record::stored_len).sum();
         assert!((stored as u64) < with_tombstone_reserve(QUOTA));
-    }
-}
-
-#[test]
-fn a_store_of_release_0_2_still_fits_when_the_charge_changes() {
-    let long = PutRequest {
-        lease: 7,
-        ..put(&"k".repeat(2050), 0)
-    };
-    for like in [put("", 0), put("k", 256), put("k", 8000), long] {
-        let mut state = State::new();
-        state.publish_limits(1, 6, 0, QUOTA);
-        state.publish_limits(2, 6, 0, QUOTA);
-        state
-            .run(Request::LeaseGrant(LeaseGrantRequest { id: 7, ttl: 60 }))
-            .unwrap();
-        fill_memory(&mut state, &like, |_| ());
-        let (old, quota) = (state.usage(), QUOTA * 5 / 3);
-        state.publish_limits(1, VERSION, 0, quota);
-        assert_eq!(state.usage(), old, "the other member has the old release");
-        state.publish_limits(2, VERSION, 0, quota);
-        assert!(state.usage() != old && state.usage().memory_bytes < quota);
-        assert_eq!(state.cluster().memory_credit_bytes > 0, like.lease != 0);
-        state.run(delete_all()).unwrap();
-        state.compact_all();
-        state.run(Request::Put(put("a", 0))).unwrap();
-        state.compact_all();
-        assert_eq!(state.cluster().memory_credit_bytes, 0);
     }
 }

@@ -194,12 +194,15 @@ async fn no_file_has_plain_data_and_none_passes_for_that_of_another_cluster() {
 }
 
 #[tokio::test]
-async fn a_series_of_release_0_2_goes_on_with_changing_keys() {
+async fn a_plain_series_goes_on_with_changing_keys() {
     let folder = Folder::new();
-    let archive = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/data/backups-0.2.0.tar.gz");
-    folder
-        .run("tar".as_ref(), &format!("-xf {}", archive.display()))
-        .await;
+    let mut server = member(&folder, &[CHANGES]);
+    server.start();
+    wait_for_metric(&server, "metastore_backup_last_success").await;
+    for key in ["a", "b", "c"] {
+        put_and_back_up(&folder, &server, key).await;
+    }
+    server.stop();
     assert!(
         restore(&folder, "")
             .await
@@ -207,8 +210,8 @@ async fn a_series_of_release_0_2_goes_on_with_changing_keys() {
     );
 
     let ([recipients, _], _) = (make_keys(&folder, "a"), make_keys(&folder, "z"));
-    let mut server = member(&folder, &[CHANGES, &recipients]).named("one");
-    fs::rename(folder.path("data"), server.data_dir()).unwrap();
+    let url = format!("--backup-url={}", folder.path("b").display());
+    server.set_extra_flags(&[&url, CHANGES, &recipients]);
     server.start();
     put_and_back_up(&folder, &server, "d").await;
     fs::write(folder.path("a.pub"), "a typo").unwrap();

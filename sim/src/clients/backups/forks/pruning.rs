@@ -34,7 +34,7 @@ impl Drill<'_> {
         let nonce = self.rng.next_u64();
         let command = Command::new(plan.stamp_request(nonce), Caller::Server);
         let own = &mut self.directory.state;
-        if !own.cluster.supports(command.request()) || self.rng.permille(50) {
+        if self.rng.permille(50) {
             return None;
         }
         if let Some(copy) = self.copies.last_mut()
