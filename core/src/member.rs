@@ -12,7 +12,7 @@ use std::time::Duration;
 use crate::api::command::Request;
 use crate::api::response::CommandResponse;
 use crate::config::MemberConfig;
-use crate::mvcc::values::batch;
+use crate::mvcc::values::unloaded;
 use crate::raft::Raft;
 use crate::raft::cluster_version_of;
 use crate::raft::disk_op::DiskReply;
@@ -280,7 +280,7 @@ impl Member {
 
     fn handle_disk_reply(&mut self, call: u64, reply: DiskReply) {
         if let DiskReply::Values(records) = &reply {
-            for damaged in batch::unloaded(records) {
+            for damaged in unloaded(records).cloned() {
                 self.storage.value_repair.handle_damage(damaged);
             }
         }

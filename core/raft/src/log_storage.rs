@@ -23,7 +23,7 @@ use super::layout::{self, Layout};
 use super::outbox::SharedOutbox;
 use super::types::{Entry, LogId, TypeConfig, Vote};
 use metastore_store::api::command::Command;
-use metastore_store::mvcc::values::missing_values::for_each_put;
+use metastore_store::mvcc::missing_values::for_each_put;
 use metastore_store::mvcc::{Store, View};
 use metastore_store::storage::codec;
 use metastore_store::storage::wal::Record;

@@ -7,12 +7,12 @@ use super::disk_op::{DiskOp, DiskReply, Read};
 use super::network::{Reply, Request};
 use super::outbox::SharedOutbox;
 use super::rpc::Call;
-use metastore_store::mvcc::values::batch;
+use metastore_store::mvcc::values::{needs_files, places, unloaded};
 use metastore_store::mvcc::{FileSet, Record};
 
 /// Replaces evicted records with loaded ones. Returns whether none is left, which means that no value is damaged.
 pub async fn load(outbox: &SharedOutbox, files: &Arc<FileSet>, records: &mut [Record]) -> bool {
-    let evicted = batch::unloaded(records);
+    let evicted = Vec::from_iter(unloaded(&*records).cloned());
     if evicted.is_empty() {
         return true;
     }
@@ -20,10 +20,10 @@ pub async fn load(outbox: &SharedOutbox, files: &Arc<FileSet>, records: &mut [Re
         .borrow_mut()
         .call_disk(|call| DiskOp::Read(call, Read::Values(Arc::clone(files), evicted)));
     if let Ok(DiskReply::Values(loaded)) = reply.await {
-        let pairs = batch::places(records).zip(loaded);
+        let pairs = places(records).zip(loaded);
         pairs.for_each(|(place, record)| *place = record);
     }
-    batch::unloaded(records).is_empty()
+    !needs_files(&*records)
 }
 
 /// Asks the peers in turn for the values of the evicted records. A value is taken only if it matches its checksum.
@@ -34,14 +34,14 @@ pub async fn fetch(
     timeout: Duration,
 ) {
     for peer in peers {
-        let wanted = batch::unloaded(records);
+        let wanted = Vec::from_iter(unloaded(&*records).cloned());
         if wanted.is_empty() {
             return;
         }
         if let Ok(Reply::Values(found)) =
             Call::start(outbox, *peer, Request::Values(wanted), timeout).await
         {
-            batch::places(records)
+            places(records)
                 .zip(found)
                 .filter(|(own, found)| **own == *found)
                 .for_each(|(own, found)| *own = found);

@@ -18,7 +18,7 @@ use crate::api::lease::LeaseTerms;
 use crate::api::response::CommandResponse;
 use crate::auth::{Access, AuthStore};
 use crate::mvcc::leases::Leases;
-use crate::mvcc::values::missing_values::ComparedValues;
+use crate::mvcc::values::ComparedValues;
 use crate::mvcc::work::Work;
 use crate::mvcc::{Changes, CompactionProgress, Store, View};
 use crate::state::cluster::ClusterState;

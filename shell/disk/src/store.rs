@@ -154,7 +154,7 @@ impl<F: Files> StoreFiles<F> {
         let mut set = FileSet::clone(view.files());
         set.index_files.truncate(plan.kept_index_files(view));
         if plan.finds_garbage || set.has_broken_value_file() {
-            set.retain_values_of(view);
+            set.retain_values_of(view.held());
         }
         let victims = plan.victims(&set);
         let mut writer = ValueWriter::new(set, plan.file_bytes, pace);

@@ -112,7 +112,10 @@ fn search(
         work.add((bytes / SEARCH_BYTES_PER_KEY) as u64)?;
         searched_bytes += bytes;
         if finder.find(key).is_some()
-            || request.in_values && finder.find(work.load(view, newest)?.value()).is_some()
+            || request.in_values
+                && finder
+                    .find(work.load(view.files(), newest)?.value())
+                    .is_some()
         {
             let mut entry = KeyEntry {
                 name: key.into(),
@@ -175,7 +178,7 @@ pub(super) fn history(
             revision: record.mod_revision(),
             is_deleted: record.is_tombstone(),
             value: work
-                .load(view, record)?
+                .load(view.files(), record)?
                 .value()
                 .iter()
                 .take(if *revision == 0 {

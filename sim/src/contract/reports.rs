@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use metastore_core::api::error::RequestError;
 use metastore_core::member::{Input, Member, Output, Report};
+use metastore_core::mvcc::values::needs_files;
 use metastore_core::raft::disk_op::DiskReply;
 use metastore_core::state::published::Published;
 
@@ -40,8 +41,8 @@ impl Reports {
                 || new
                     .view
                     .held()
-                    .map(|it| it.is_evicted())
-                    .ne(old.view.held().map(|it| it.is_evicted()))
+                    .map(|it| needs_files([it]))
+                    .ne(old.view.held().map(|it| needs_files([it])))
         };
         let is_new = status(new) != status(old)
             || (&new.rejection, &new.members) != (&old.rejection, &old.members);

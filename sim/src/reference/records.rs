@@ -225,7 +225,7 @@ pub(super) fn check(view: &View, model: &Model) -> Result<(), String> {
     expected.sort_by_key(|kv| &kv.key);
     let load = |it| {
         Work::at_most(u64::MAX)
-            .load(view, it)
+            .load(view.files(), it)
             .expect("checkers read intact files")
     };
     let (mut found, mut expected) = (view.retained().map(load), expected.into_iter());

@@ -16,8 +16,7 @@ use crate::values;
 use metastore_store::api::command::Request;
 use metastore_store::api::error::NoResponse;
 use metastore_store::mvcc::Record;
-use metastore_store::mvcc::values::missing_values::{MissingValues, Purpose};
-use metastore_store::mvcc::values::take_batch;
+use metastore_store::mvcc::values::{MissingValues, Purpose, fetched, take_batch};
 use metastore_store::state::quota::with_tombstone_reserve;
 
 /// The records that a response may have under any memory limit, in bytes.
@@ -105,7 +104,7 @@ impl StateMachine {
     pub(super) fn may_wait(&self) -> bool {
         let data = self.data.borrow();
         let kv = data.state.kv();
-        kv.view.has_evicted
+        kv.view.may_lack_values()
             || data.waits.holds_puts
             || kv.bytes_in_use() > data.response_bytes_max()
             || data.memory.is_exceeded_by(kv)
@@ -196,12 +195,13 @@ impl StateMachine {
             values::load(&self.outbox, &files, &mut batch).await;
             self.data.borrow_mut().waits.loads += 1;
             for (record, evicted) in batch.into_iter().zip(evicted) {
-                match (record.is_evicted(), purpose) {
+                let record = match (fetched(record), purpose) {
                     // The compare may end before it reaches this value.
-                    (true, Purpose::Compare) if record.position() != first => return Ok(()),
-                    (true, _) => return Err(record),
-                    (false, Purpose::Compare) => {}
-                    (false, _) => loaded.push(evicted),
+                    (Err(lost), Purpose::Compare) if lost.position() != first => return Ok(()),
+                    (record, _) => record?,
+                };
+                if purpose != Purpose::Compare {
+                    loaded.push(evicted);
                 }
                 self.data.borrow_mut().state.supply(record, purpose);
             }

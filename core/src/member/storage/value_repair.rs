@@ -14,7 +14,7 @@ use crate::member::context::Context;
 use crate::member::{Output, Report, Stop};
 use crate::mvcc::Record;
 use crate::mvcc::record::Position;
-use crate::mvcc::values::take_batch;
+use crate::mvcc::values::{fetched, needs_files, take_batch, unloaded};
 use crate::raft::network::{Network, Reply};
 use crate::raft::{metrics, snapshot_send, values};
 
@@ -120,11 +120,7 @@ impl ValueRepair {
                 .waits
                 .damaged
                 .clone()
-                .filter(|it| {
-                    records
-                        .iter()
-                        .any(|tried| tried.is_evicted() && tried == it)
-                });
+                .filter(|it| unloaded(&records).any(|lost| lost == it));
             let pause = if finish(cx, records, self.awaited.as_ref())? {
                 Duration::ZERO
             } else {
@@ -170,10 +166,9 @@ impl ValueRepair {
             data.waits.damaged.iter().filter(is_unrepaired),
         );
         // Damage often affects many values, and a list would find them only one at a time.
-        let following = view
-            .retained_after(self.damaged.values().last())
-            .take(FOLLOWING_MAX)
-            .filter(|it| it.is_evicted() && cx.published.members.len() > 1);
+        let following = view.retained_after(self.damaged.values().last());
+        let following =
+            unloaded(following.take(FOLLOWING_MAX)).filter(|_| cx.published.members.len() > 1);
         let batch = take_batch(
             urgent
                 .chain(self.damaged.values())
@@ -207,8 +202,7 @@ impl ValueRepair {
             let mut damaged = Vec::from_iter(
                 own.into_iter()
                     .zip(on_disk)
-                    .filter(|(_, it)| it.is_evicted())
-                    .map(|(own, _)| own),
+                    .filter_map(|(own, copy)| fetched(copy).is_err().then_some(own)),
             );
             values::fetch(&outbox, &peers, &mut damaged, timeout).await;
             result.replace(Some(damaged));
@@ -228,10 +222,11 @@ fn peers(cx: &Context) -> Vec<u64> {
 
 /// Takes the result of an attempt. Returns whether all values were found.
 fn finish(cx: &mut Context, records: Vec<Record>, awaited: Option<&Record>) -> Result<bool, Stop> {
-    let (lost, found): (Vec<_>, Vec<_>) = records.into_iter().partition(Record::is_evicted);
+    let has_found_all = !needs_files(&records);
     let mut data = cx.state_machine.borrow_mut();
-    let count = found
+    let count = records
         .into_iter()
+        .flat_map(fetched)
         .filter(|it| data.state.kv_mut().repair(it.clone()))
         .count() as u64;
 
@@ -254,5 +249,5 @@ fn finish(cx: &mut Context, records: Vec<Record>, awaited: Option<&Record>) -> R
             ));
         }
     }
-    Ok(lost.is_empty())
+    Ok(has_found_all)
 }

@@ -16,7 +16,7 @@ use crate::api::auth::{AuthChange, Caller, Credential};
 use crate::api::command::Request;
 use crate::auth::{Access, AuthStore, StoredAuth, has_valid_range};
 use crate::etcd_snapshot::{RaftMetadata, Release};
-use crate::mvcc::values::missing_values::for_each_put;
+use crate::mvcc::missing_values::for_each_put;
 use crate::mvcc::work::Work;
 use crate::mvcc::{Changes, Store};
 

@@ -17,8 +17,8 @@ use crate::api::command::Request;
 use crate::api::key::KeyRange;
 use crate::auth::IntervalSet;
 use crate::etcd_snapshot::{Import, Metadata, RaftMetadata, invalid};
+use crate::mvcc::missing_values::for_each_put;
 use crate::mvcc::record::{PutNumbers, RecordPacker};
-use crate::mvcc::values::missing_values::for_each_put;
 use crate::mvcc::{Record, Store};
 use crate::storage::checkpoint::Decoder;
 

@@ -10,6 +10,7 @@ use prost::Message;
 use super::bbolt::{Layout, Writer};
 use super::position_order::{BATCH_RECORDS, PositionOrder};
 use super::schema;
+use crate::mvcc::values::needs_files;
 use crate::mvcc::{Damage, NEVER_COMPACTED, Record, ValueError, stored};
 use crate::mvcc::{View, Wait};
 use crate::state::StateView;
@@ -142,11 +143,11 @@ impl<'a> Export<'a> {
         let is_measuring = self.layout == Layout::default();
         let put = |record: &Record| {
             let mut loaded;
-            let record = match record.is_evicted() && !is_measuring {
+            let record = match needs_files([record]) && !is_measuring {
                 false => record,
                 true => {
                     let mut views = [own].into_iter().chain(earlier);
-                    let view = views.find(|it| it.files.table.get(record.position()).is_some());
+                    let view = views.find(|it| it.files.has_values_of([record]));
                     loaded = [record.clone()];
                     let read = view.unwrap_or(own).files.load(&mut loaded, Wait::ForDisk);
                     if let Err(ValueError::Damaged(damage)) = &read

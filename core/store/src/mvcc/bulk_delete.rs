@@ -92,7 +92,7 @@ impl Store {
         // A checkpoint may have ended during the delete.
         (self.view.files, self.view.moves) = (before.view.files, before.view.moves);
         self.view.released_bytes = before.view.released_bytes;
-        self.residency = before.residency;
+        (self.residency, self.eviction) = (before.residency, before.eviction);
         self.view.log.push(delete.tombstones);
         self.view.revision += 1;
         let header = header(self.view.revision);

@@ -1,6 +1,7 @@
 //! Events: the changes of past revisions, as unsynced watchers read them.
 
 use super::{Change, Record, View};
+use crate::api::error::KvError;
 
 /// All changes of one revision, in order.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -19,8 +20,21 @@ pub struct Events<'a> {
     end: i64,
 }
 
+impl View {
+    /// The changes of at most `revisions_max` revisions, from `from_revision` on, oldest first.
+    ///
+    /// Fails below the compact revision. At the compact revision the events are complete, unless a restored snapshot
+    /// lacked them. A start after the newest revision returns nothing.
+    pub fn events(&self, from_revision: i64, revisions_max: usize) -> Result<Events<'_>, KvError> {
+        if from_revision < self.compact_revision {
+            return Err(KvError::Compacted);
+        }
+        Ok(Events::new(self, from_revision, revisions_max))
+    }
+}
+
 impl<'a> Events<'a> {
-    pub(crate) fn new(view: &'a View, from_revision: i64, revisions_max: usize) -> Self {
+    fn new(view: &'a View, from_revision: i64, revisions_max: usize) -> Self {
         let next = from_revision.max(view.log.first_revision());
         let end = next.saturating_add(i64::try_from(revisions_max).unwrap_or(i64::MAX));
         Events {

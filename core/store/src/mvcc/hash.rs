@@ -2,8 +2,8 @@
 
 use metastore_proto::etcdserverpb::HashKvResponse;
 
-use super::response::encoding::Sink;
-use super::{Record, Store, View, header, stored};
+use super::encoding::Sink;
+use super::{Record, View, header, stored};
 use crate::api::error::KvError;
 use crate::api::key::KeyRange;
 
@@ -32,6 +32,20 @@ impl Compaction {
 }
 
 impl View {
+    /// A copy of this view with `compaction` undone, so that ranges can still read the revisions that it compacted. As
+    /// with [`Compaction::hash`], the view must be taken after the compaction and before its background removal.
+    #[must_use]
+    pub fn without_compaction(&self, compaction: Compaction) -> Self {
+        assert!(
+            compaction.revision <= self.compact_revision,
+            "the view includes the compaction"
+        );
+        Self {
+            compact_revision: compaction.before,
+            ..self.clone()
+        }
+    }
+
     /// The hash of the key history up to `revision`. 0 means the newest revision. A negative revision gives the hash of
     /// an empty history, as in etcd.
     pub fn hash_kv(&self, revision: i64) -> Result<HashKvResponse, KvError> {
@@ -115,13 +129,6 @@ impl Sink for Hasher {
     fn append_value(&mut self, record: &Record) {
         self.flush();
         self.crc = record.append_value_to_crc(self.crc);
-    }
-}
-
-impl Store {
-    /// See [`View::state_hash`].
-    pub fn state_hash(&self) -> u32 {
-        self.view.state_hash()
     }
 }
 

@@ -7,10 +7,10 @@ use metastore_proto::etcdserverpb::{RangeRequest, RangeResponse};
 use metastore_proto::mvccpb::KeyValue;
 
 use super::View;
+use super::encoding::Fields;
 use super::keyspace::Keyspace;
 use super::record::Record;
-use super::response::encoding::Fields;
-use super::values::value_order;
+use super::values::{needs_files, value_order};
 use crate::api::error::KvError;
 use crate::api::key::KeyRange;
 use crate::mvcc::work::Work;
@@ -85,8 +85,8 @@ pub(crate) fn find<'a>(
             target: SortTarget::Value,
             descending,
             ..
-        } if value_order::needs_files(&records) => {
-            value_order::sort(view, &mut records, descending, work)?;
+        } if needs_files(records.iter().copied()) => {
+            value_order::sort(&mut records, descending, |it| work.load(&view.files, it))?;
         }
         _ => order.sort(&mut records),
     }

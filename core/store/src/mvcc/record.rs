@@ -72,6 +72,11 @@ impl Record {
         &self.bytes()[header::key(self.bytes())]
     }
 
+    /// Whether a key with this newest record survives a compaction at `compact`.
+    pub(crate) fn is_retained(&self, compact: i64) -> bool {
+        !self.is_tombstone() || self.mod_revision() >= compact
+    }
+
     /// The value. Empty for a tombstone.
     ///
     /// # Panics
@@ -81,9 +86,9 @@ impl Record {
         &self.bytes()[self.value_start()..]
     }
 
-    /// Whether the value is in a file and not in memory.
+    /// Whether the value is in a file and not in memory. Only [`values`](super::values) asks this.
     #[inline]
-    pub fn is_evicted(&self) -> bool {
+    pub(super) fn is_evicted(&self) -> bool {
         self.bytes()[header::FLAGS] & EVICTED != 0
     }
 
@@ -213,7 +218,7 @@ impl Record {
 
     /// Restores a record from stored bytes. `None` if no store could have written them, or if the record is evicted.
     pub fn from_bytes(bytes: &[u8]) -> Option<Record> {
-        Self::from_index_bytes(bytes).filter(|it| !it.is_evicted())
+        RecordPacker::default().restore_with_value(bytes)
     }
 
     /// Like [`Record::from_bytes`], but accepts an evicted record.
@@ -334,6 +339,11 @@ impl RecordPacker {
             && (!record.is_evicted() || tail == REFERENCE_BYTES && record.value_len() > 0)
             && (!record.is_tombstone() || tail == 0 && !is_leased);
         is_valid.then_some(record)
+    }
+
+    /// Like [`RecordPacker::restore`], but `None` for an evicted record too.
+    pub(crate) fn restore_with_value(&mut self, bytes: &[u8]) -> Option<Record> {
+        self.restore(bytes).filter(|it| !it.is_evicted())
     }
 
     fn begin(&mut self, header: Header) {

@@ -1,7 +1,5 @@
 //! Turns the records that a read has found into the bytes of its response, without copying more of them than is being sent.
 
-pub(crate) mod encoding;
 pub(super) mod lazy_message;
-pub(super) mod piece;
 pub mod range_stream;
 pub(super) mod selection;

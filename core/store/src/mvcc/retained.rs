@@ -2,6 +2,7 @@
 //! removed yet.
 
 use super::history::History;
+use super::values::file_set::Wait;
 use super::{Record, View};
 use crate::api::error::KvError;
 use crate::api::key::KeyRange;
@@ -44,6 +45,16 @@ impl View {
             .retained_at(record.position(), self.compact_revision)
     }
 
+    /// The record with its value, if this view has an intact copy of one that is damaged in an earlier view. It may wait
+    /// for the disk.
+    pub fn repaired(&self, damaged: &Record) -> Option<Record> {
+        let mut record = self.own_copy(damaged).filter(|it| *it == damaged)?.clone();
+        self.files
+            .load(std::slice::from_mut(&mut record), Wait::ForDisk)
+            .ok()?;
+        Some(record)
+    }
+
     /// Every record that a reader can reach, including compacted ones that are not removed yet. Those may come twice.
     pub fn held(&self) -> impl Iterator<Item = &Record> {
         let compacted =
@@ -76,12 +87,5 @@ impl View {
             work.add(Work::SCAN * run.retained_keys(self.compact_revision) as u64)?;
         }
         Ok(())
-    }
-}
-
-impl Record {
-    /// Whether a key with this newest record survives a compaction at `compact`.
-    pub(crate) fn is_retained(&self, compact: i64) -> bool {
-        !self.is_tombstone() || self.mod_revision() >= compact
     }
 }

@@ -3,22 +3,21 @@
 use std::sync::Arc;
 
 use metastore_proto::etcdserverpb::{
-    CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse,
-    LeaseGrantRequest, LeaseGrantResponse, LeaseRevokeResponse, PutRequest, PutResponse,
+    CompactionRequest, CompactionResponse, LeaseGrantRequest, LeaseGrantResponse, PutRequest,
 };
 
-use super::compaction::CompactionCursor;
+use super::compaction_cursor::CompactionCursor;
+use super::eviction_cursor::EvictionCursor;
 use super::hash::Compaction;
 use super::keyspace::Keyspace;
 use super::operations::Operations;
 use super::record::{Record, RecordPacker};
 use super::usage::Usage;
-use super::values::eviction::Residency;
+use super::values::Residency;
 use super::view::NEVER_COMPACTED;
-use super::write::Write;
-use super::{Changes, PrefixSizes, View, footprint, header};
+use super::{PrefixSizes, View, footprint, header};
 use crate::api::error::{KvError, LeaseError};
-use crate::api::lease::{LeaseExpiry, LeaseTerms, RemainingTimes};
+use crate::api::lease::{LeaseTerms, RemainingTimes};
 use crate::mvcc::leases::Leases;
 
 /// The mutable key-value store.
@@ -35,6 +34,7 @@ pub struct Store {
     pub(crate) usage: Usage,
     /// Which values are in memory.
     pub residency: Residency,
+    pub(crate) eviction: EvictionCursor,
     pub(crate) packer: RecordPacker,
     pub(crate) cursor: CompactionCursor,
     pub(crate) leases: Leases,
@@ -52,15 +52,6 @@ pub(crate) struct Savepoint {
     leases: Leases,
 }
 
-/// The result of [`Store::remove_compacted`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum CompactionProgress {
-    /// All compacted records are removed.
-    Done,
-    /// More records have to be removed. Call again.
-    More,
-}
-
 impl Store {
     /// An empty store at revision 1.
     pub fn new() -> Self {
@@ -73,6 +64,7 @@ impl Store {
         Store {
             usage: Usage::of(&view),
             residency: Residency::default(),
+            eviction: EvictionCursor::default(),
             view,
             bytes_in_use,
             removed_bytes: 0,
@@ -90,6 +82,7 @@ impl Store {
             view: self.view.clone(),
             usage: self.usage.fork(),
             residency: Residency::default(),
+            eviction: EvictionCursor::default(),
             packer: RecordPacker::default(),
             leases: self.leases.clone(),
             compactions: Arc::clone(&self.compactions),
@@ -162,6 +155,11 @@ impl Store {
         self.retained_bytes() - self.usage.total.evictable_bytes
     }
 
+    /// See [`View::state_hash`].
+    pub fn state_hash(&self) -> u32 {
+        self.view.state_hash()
+    }
+
     /// All leases and the keys attached to them.
     pub fn leases(&self) -> &Leases {
         &self.leases
@@ -180,34 +178,6 @@ impl Store {
             ttl,
             error: String::new(),
         })
-    }
-
-    /// Revokes a lease and deletes its keys in byte order. The revision changes only if it had keys.
-    pub fn revoke_lease(
-        &mut self,
-        id: i64,
-        changes: &mut Changes,
-    ) -> Result<LeaseRevokeResponse, LeaseError> {
-        let lease = self.leases.remove(id)?;
-        self.operations.deletes += lease.keys.len() as u64;
-        let mut write = Write::begin(self, changes);
-        write.delete_keys(lease.keys.iter());
-        write.commit();
-        Ok(LeaseRevokeResponse {
-            header: header(self.view.revision),
-        })
-    }
-
-    /// Like [`Store::revoke_lease`], but fails if the id was reused for another lease.
-    pub fn expire_lease(
-        &mut self,
-        expiry: &LeaseExpiry,
-        changes: &mut Changes,
-    ) -> Result<LeaseRevokeResponse, LeaseError> {
-        if !self.leases.is_current(expiry) {
-            return Err(LeaseError::NotFound);
-        }
-        self.revoke_lease(expiry.id, changes)
     }
 
     /// Records the remaining time of leases.
@@ -233,49 +203,8 @@ impl Store {
         );
         self.usage.add(record, previous);
         self.bytes_in_use += record.size();
-        self.view.has_evicted |= record.is_evicted();
+        self.view.evictions.note(record);
         self.view.keyspace.push(record.clone());
-    }
-
-    /// Repeats the compactions that an index file records, and removes their records.
-    pub(crate) fn restore_compaction(&mut self, revision: i64) {
-        self.view.compact_revision = revision;
-        self.usage.compact(revision);
-        self.remove_compacted(usize::MAX);
-        (self.removed_bytes, self.view.released_bytes) = (0, 0);
-        self.operations = Operations::default();
-    }
-
-    /// Puts one key.
-    pub fn put(
-        &mut self,
-        request: &PutRequest,
-        changes: &mut Changes,
-    ) -> Result<PutResponse, KvError> {
-        self.check_put(request)?;
-        Ok(self.write(changes, true, |it| it.put(request)))
-    }
-
-    /// Runs a command that has passed its checks. See [`Write::with_response`].
-    pub(crate) fn write<T>(
-        &mut self,
-        changes: &mut Changes,
-        with_response: bool,
-        run: impl FnOnce(&mut Write<'_>) -> T,
-    ) -> T {
-        let mut write = Write::begin(self, changes).with_response(with_response);
-        let response = run(&mut write);
-        write.commit();
-        response
-    }
-
-    /// Deletes a range of keys. The revision changes only if there were any.
-    pub fn delete_range(
-        &mut self,
-        request: &DeleteRangeRequest,
-        changes: &mut Changes,
-    ) -> Result<DeleteRangeResponse, KvError> {
-        Ok(self.write(changes, true, |it| it.delete_range(request)))
     }
 
     /// Sets the compact revision without reading any records. [`Store::remove_compacted`] removes the compacted ones

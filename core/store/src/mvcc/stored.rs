@@ -3,8 +3,8 @@
 use std::ops::Deref;
 
 use super::Record;
+use super::encoding::{self, Fields, Sink, TAG_KEY};
 use super::record::Position;
-use super::response::encoding::{self, Fields, Sink, TAG_KEY};
 
 /// A key in etcd's `key` bucket: the main revision, `_` and the sub revision, each as eight big-endian bytes. A
 /// tombstone has a trailing `t`.

@@ -6,8 +6,6 @@ use metastore_proto::etcdserverpb::{
     Compare, RangeRequest, RequestOp, ResponseHeader, ResponseOp, TxnRequest, TxnResponse,
 };
 
-use super::response::piece::Load;
-use super::values::file_set::Wait;
 use crate::api::error::KvError;
 use crate::mvcc::work::Work;
 use crate::mvcc::write::{Write, count_delete, count_put};
@@ -123,16 +121,6 @@ impl Store {
 }
 
 impl View {
-    /// Runs a transaction for which [`is_read_only`] is true. It may wait for the disk.
-    pub fn txn_read_only(&self, request: &TxnRequest) -> Result<TxnResponse, KvError> {
-        let selection = self.select_txn(request, &mut Work::unbounded(), usize::MAX)?;
-        let mut selection = selection.expect("there is no limit");
-        selection
-            .load(Wait::ForDisk)
-            .map_err(|_| KvError::Unreadable)?;
-        Ok(selection.into_response())
-    }
-
     /// Evaluates the compares of a read-only transaction. Returns their result and the ranges of the chosen branch.
     pub(super) fn chosen_ranges<'a>(
         &self,

@@ -6,11 +6,9 @@
 
 use std::collections::VecDeque;
 
-use super::{PrefixSizes, Record, View, footprint};
+use super::{INLINE_BYTES_MAX, PrefixSizes, Record, View, footprint};
 use crate::api::key::KeyRange;
 
-/// A value up to this length stays in its record and counts against the memory quota. It is the same on all members.
-pub const INLINE_BYTES_MAX: usize = 256;
 /// The memory that an evicted value still takes: its length, its checksum and its location.
 const EVICTED_VALUE_BYTES: usize = 32;
 

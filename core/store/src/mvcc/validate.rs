@@ -1,5 +1,6 @@
 //! The invariants of the store as code.
 
+use super::values::{needs_files, unloaded};
 use super::view::{FIRST_REVISION, NEVER_COMPACTED};
 use super::{Record, Store};
 use crate::api::key::KeyRange;
@@ -32,10 +33,9 @@ impl Store {
             self.resident_value_bytes(),
             "the values in memory are counted"
         );
-        for record in view.held().filter(|it| it.is_evicted()) {
-            let is_stored = view.files.table.get(record.position()).is_some();
+        for record in unloaded(view.held()) {
             assert!(
-                view.has_evicted && is_stored,
+                view.may_lack_values() && view.files.has_values_of([record]),
                 "an evicted value is in a file: {record:?}"
             );
         }
@@ -103,7 +103,7 @@ impl Store {
                         "every record at or after the compact revision has an event"
                     );
                     assert!(
-                        event.is_some_and(|it| it.is_evicted() == record.is_evicted()),
+                        event.is_some_and(|it| needs_files([it]) == needs_files([record])),
                         "an event is evicted with its record"
                     );
                 }

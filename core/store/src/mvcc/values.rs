@@ -1,17 +1,28 @@
 //! Values that may be outside memory.
 //!
-//! Large values are evicted once a checkpoint has written them. No response depends on where a value is. The rest of the
-//! store gets at values in these ways:
+//! Large values are evicted once a checkpoint has written them. No response depends on where a value is. This module works
+//! on records, and knows neither views nor the store. Apart from [`Record`](super::Record), only it reads whether a record is
+//! evicted. The others use these operations:
 //!
-//! - A request that reads values calls [`Work::load`](super::work::Work::load), or `value_order` to sort or compare by them.
-//! - A member asks `missing_values` what a log entry needs, and fetches that in a `batch` before it applies the entry.
-//! - A response or a snapshot loads its records from the [`FileSet`](super::FileSet) of its view while it is encoded.
+//! | To do this | Use |
+//! |---|---|
+//! | Take the fast path if the values are at hand | [`needs_files`] |
+//! | Read values from the files of a view | [`FileSet`](file_set::FileSet) |
+//! | Encode a response now, and read its values later | [`Piece`](piece::Piece) |
+//! | Have a disk thread or a peer fetch values | [`unloaded`], [`take_batch`], [`places`], [`fetched`] |
+//! | Compare or sort by values that do not fit into memory together | `ComparedValues`, `value_order` |
+//! | Count the values in memory, or move them to a file | `Residency`, [`is_evictable`] |
 
-pub mod batch;
-pub(super) mod eviction;
+mod batch;
+pub(super) mod demand;
 pub mod file_set;
-pub mod missing_values;
+pub(super) mod piece;
+mod residency;
 pub(super) mod value_order;
 pub mod value_table;
 
-pub use batch::take_batch;
+pub use batch::{fetched, needs_files, places, take_batch, unloaded};
+pub(crate) use demand::ComparedValues;
+pub use demand::{MissingValues, Purpose};
+pub(crate) use residency::Evictions;
+pub use residency::{INLINE_BYTES_MAX, Residency, is_evictable};

@@ -2,16 +2,13 @@
 
 use std::sync::Arc;
 
-use metastore_proto::etcdserverpb::{RangeRequest, RangeResponse};
 use metastore_proto::mvccpb::KeyValue;
 
 use super::event_log::EventLog;
-use super::events::Events;
-use super::hash::Compaction;
 use super::history::History;
 use super::keyspace::Keyspace;
 use super::record::Record;
-use super::response::range_stream::RangeStream;
+use super::values::Evictions;
 use super::values::file_set::FileSet;
 use super::work::Work;
 use crate::api::error::KvError;
@@ -30,8 +27,7 @@ pub struct View {
     pub(crate) compact_revision: i64,
     /// Has the value of every evicted record.
     pub files: Arc<FileSet>,
-    /// False if no record is evicted.
-    pub has_evicted: bool,
+    pub(crate) evictions: Evictions,
     /// Counts the changes of where values are. An older view keeps memory or files that this one has released.
     pub moves: u64,
     /// A running total of the bytes that the store has let go of, and that older views may still hold.
@@ -46,7 +42,7 @@ impl View {
             revision: FIRST_REVISION,
             compact_revision: NEVER_COMPACTED,
             files: Arc::default(),
-            has_evicted: false,
+            evictions: Evictions::default(),
             moves: 0,
             released_bytes: 0,
         }
@@ -73,12 +69,10 @@ impl View {
         &self.files
     }
 
-    /// Reads a range at the revision of the request. It may wait for the disk.
-    ///
-    /// The header has the revision of the view, not the requested one. The request must have passed
-    /// [`crate::api::validate::range`].
-    pub fn range(&self, request: &RangeRequest) -> Result<RangeResponse, KvError> {
-        self.select_range(request, &mut Work::unbounded())?.read()
+    /// False if all values are in memory.
+    #[inline]
+    pub fn may_lack_values(&self) -> bool {
+        self.evictions.any()
     }
 
     /// A record of this view as an API message. It may wait for the disk.
@@ -86,30 +80,7 @@ impl View {
     /// # Errors
     /// [`KvError::Unreadable`] if its value is damaged.
     pub fn key_value(&self, record: &Record) -> Result<KeyValue, KvError> {
-        Ok(Work::unbounded().load(self, record)?.to_key_value())
-    }
-
-    /// Reads a range in chunks of about `chunk_bytes`. All chunks read this view.
-    ///
-    /// The request must have passed [`crate::api::validate::range_stream`].
-    pub fn range_stream(
-        &self,
-        request: &RangeRequest,
-        chunk_bytes: usize,
-    ) -> Result<RangeStream, KvError> {
-        let at = self.readable(request.revision)?;
-        RangeStream::new(self.clone(), at, request.clone(), chunk_bytes)
-    }
-
-    /// The changes of at most `revisions_max` revisions, from `from_revision` on, oldest first.
-    ///
-    /// Fails below the compact revision. At the compact revision the events are complete, unless a restored snapshot
-    /// lacked them. A start after the newest revision returns nothing.
-    pub fn events(&self, from_revision: i64, revisions_max: usize) -> Result<Events<'_>, KvError> {
-        if from_revision < self.compact_revision {
-            return Err(KvError::Compacted);
-        }
-        Ok(Events::new(self, from_revision, revisions_max))
+        Ok(Work::unbounded().load(&self.files, record)?.to_key_value())
     }
 
     /// The number of keys that exist now.
@@ -126,20 +97,6 @@ impl View {
     /// yet.
     pub fn histories<'a>(&'a self, range: KeyRange<'a>) -> impl Iterator<Item = &'a History> {
         self.keyspace.histories(range)
-    }
-
-    /// A copy of this view with `compaction` undone, so that ranges can still read the revisions that it compacted. As
-    /// with [`Compaction::hash`], the view must be taken after the compaction and before its background removal.
-    #[must_use]
-    pub fn without_compaction(&self, compaction: Compaction) -> Self {
-        assert!(
-            compaction.revision <= self.compact_revision,
-            "the view includes the compaction"
-        );
-        Self {
-            compact_revision: compaction.before,
-            ..self.clone()
-        }
     }
 
     /// The records that a revision wrote. Empty if there is no such revision, or background compaction has removed it.

@@ -12,9 +12,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::record::Record;
-use super::values::file_set::{Damage, ValueError, Wait};
-use super::values::missing_values::ComparedValues;
-use super::view::View;
+use super::values::file_set::{Damage, FileSet, ValueError, Wait};
+use super::values::{ComparedValues, needs_files};
 use crate::api::error::KvError;
 use crate::sizes::Size;
 
@@ -107,14 +106,14 @@ impl Work {
         }
     }
 
-    /// A record of `view` with its value.
+    /// A record with its value. `files` are those of the view that the record came from.
     ///
     /// # Errors
     /// [`KvError::TooManyOperations`] if the read is too expensive for this counter, and [`KvError::Unreadable`] if the
     /// value is damaged.
-    pub fn load(&mut self, view: &View, record: &Record) -> Result<Record, KvError> {
+    pub fn load(&mut self, files: &FileSet, record: &Record) -> Result<Record, KvError> {
         let mut record = record.clone();
-        if !record.is_evicted() {
+        if !needs_files([&record]) {
             return Ok(record);
         }
         let wait = self
@@ -125,7 +124,7 @@ impl Work {
         } else {
             0
         })?;
-        match view.files.load(std::slice::from_mut(&mut record), wait) {
+        match files.load(std::slice::from_mut(&mut record), wait) {
             Ok(()) => Ok(record),
             Err(ValueError::WouldBlock) => Err(KvError::TooManyOperations),
             Err(ValueError::Damaged(damage)) => {

@@ -1,14 +1,78 @@
 //! Write: the changes of one command that is being applied. They share one revision.
 
 use metastore_proto::etcdserverpb::{
-    DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, RangeRequest, RangeResponse,
+    DeleteRangeRequest, DeleteRangeResponse, LeaseRevokeResponse, PutRequest, PutResponse,
+    RangeRequest, RangeResponse,
 };
 
 use super::record::{Position, PutNumbers, Record};
 use super::{Change, Changes, Store, View, header, range};
-use crate::api::error::KvError;
+use crate::api::error::{KvError, LeaseError};
 use crate::api::key::KeyRange;
+use crate::api::lease::LeaseExpiry;
 use crate::mvcc::work::Work;
+
+impl Store {
+    /// Puts one key.
+    pub fn put(
+        &mut self,
+        request: &PutRequest,
+        changes: &mut Changes,
+    ) -> Result<PutResponse, KvError> {
+        self.check_put(request)?;
+        Ok(self.write(changes, true, |it| it.put(request)))
+    }
+
+    /// Deletes a range of keys. The revision changes only if there were any.
+    pub fn delete_range(
+        &mut self,
+        request: &DeleteRangeRequest,
+        changes: &mut Changes,
+    ) -> Result<DeleteRangeResponse, KvError> {
+        Ok(self.write(changes, true, |it| it.delete_range(request)))
+    }
+
+    /// Revokes a lease and deletes its keys in byte order. The revision changes only if it had keys.
+    pub fn revoke_lease(
+        &mut self,
+        id: i64,
+        changes: &mut Changes,
+    ) -> Result<LeaseRevokeResponse, LeaseError> {
+        let lease = self.leases.remove(id)?;
+        self.operations.deletes += lease.keys.len() as u64;
+        let mut write = Write::begin(self, changes);
+        write.delete_keys(lease.keys.iter());
+        write.commit();
+        Ok(LeaseRevokeResponse {
+            header: header(self.view.revision),
+        })
+    }
+
+    /// Like [`Store::revoke_lease`], but fails if the id was reused for another lease.
+    pub fn expire_lease(
+        &mut self,
+        expiry: &LeaseExpiry,
+        changes: &mut Changes,
+    ) -> Result<LeaseRevokeResponse, LeaseError> {
+        if !self.leases.is_current(expiry) {
+            return Err(LeaseError::NotFound);
+        }
+        self.revoke_lease(expiry.id, changes)
+    }
+
+    /// Runs a command that has passed its checks. See [`Write::with_response`].
+    pub(crate) fn write<T>(
+        &mut self,
+        changes: &mut Changes,
+        with_response: bool,
+        run: impl FnOnce(&mut Write<'_>) -> T,
+    ) -> T {
+        let mut write = Write::begin(self, changes).with_response(with_response);
+        let response = run(&mut write);
+        write.commit();
+        response
+    }
+}
 
 /// A command that is being applied. All checks that could reject it must have passed already.
 ///

@@ -2,7 +2,7 @@
 
 use super::State;
 use crate::api::command::Command;
-use crate::mvcc::values::missing_values::{MissingValues, Purpose};
+use crate::mvcc::values::{MissingValues, Purpose};
 use crate::mvcc::work::Work;
 use crate::mvcc::{Record, Store, ValueError, Wait};
 
@@ -19,7 +19,7 @@ impl State {
         command: &Command,
         response_bytes_max: Option<u64>,
     ) -> Option<MissingValues> {
-        if !self.kv.view.has_evicted
+        if !self.kv.view.may_lack_values()
             && response_bytes_max.is_none_or(|it| self.kv.bytes_in_use() <= it)
         {
             return None;

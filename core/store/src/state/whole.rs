@@ -68,13 +68,14 @@ impl State {
             removed_bytes: _,
             packer: _,
             residency: _,
+            eviction: _,
             cursor: _,
             compactions: _,
         } = kv;
         let View {
             // Where values are is local.
             files: _,
-            has_evicted: _,
+            evictions: _,
             released_bytes: _,
             moves: _,
             revision,

@@ -18,7 +18,7 @@
 use std::collections::VecDeque;
 use std::fmt;
 
-use crate::mvcc::values::take_batch;
+use crate::mvcc::values::{is_evictable, take_batch};
 use crate::mvcc::{Record, Store, View};
 
 mod decoder;
@@ -169,7 +169,7 @@ impl Encoder {
         while !self.read_ahead().is_empty() {
             self.records += self.ahead.len() as u64;
             for record in self.ahead.drain(..) {
-                if record.value_len() > self.inline_bytes && !record.is_evicted() {
+                if is_evictable(&record, self.inline_bytes) {
                     append_record(&record.evicted(), &mut self.pending);
                     self.left_out.push(record);
                 } else {

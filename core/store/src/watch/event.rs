@@ -5,7 +5,8 @@ use std::sync::Arc;
 use metastore_proto::mvccpb::event::EventType;
 use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint, int32, key_len};
 
-use crate::mvcc::response::encoding::{Sink, encode_record, field_len, record_len};
+use crate::mvcc::encoding::{Sink, encode_record, field_len, record_len};
+use crate::mvcc::values::needs_files;
 use crate::mvcc::{Record, View};
 
 /// An encoded event as an entry of `WatchResponse.events`: tag, length and message.
@@ -22,7 +23,7 @@ pub(super) struct Event<'a> {
 impl Event<'_> {
     /// Whether a value is not in memory, so that the event cannot be encoded now.
     pub(super) fn lacks_value(&self) -> bool {
-        self.record.is_evicted() || self.previous.is_some_and(Record::is_evicted)
+        needs_files([self.record]) || needs_files(self.previous)
     }
 
     pub(super) fn to_shared(self) -> EncodedEvent {

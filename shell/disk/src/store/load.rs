@@ -115,8 +115,8 @@ impl<F: Files> StoreFiles<F> {
         let named = Arc::new(writer.set.clone());
         let (mut set, view) = (writer.finish()?, store.view());
         (set.revision, set.inline_bytes) = (store.revision(), manifest.inline_bytes as usize);
-        set.retain_values_of(&view);
-        if !set.has_values_of(&view) {
+        set.retain_values_of(view.held());
+        if !set.has_values_of(view.held()) {
             return Err(damaged(&file.path)(DecodeError::Malformed {
                 offset: 0,
                 reason: "a value is in none of its files",

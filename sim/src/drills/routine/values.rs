@@ -10,6 +10,7 @@ use metastore_core::api::auth::Caller;
 use metastore_core::api::command::{Command, Request};
 use metastore_core::api::request::ClientRequest;
 use metastore_core::mvcc::View;
+use metastore_core::mvcc::values::is_evictable;
 use metastore_disk::store::Scrub;
 use metastore_proto::etcdserverpb::{CompactionRequest, PutRequest};
 
@@ -172,7 +173,7 @@ async fn defragment(cluster: &Rc<Cluster>, id: u64) -> Result<(), String> {
         // A view may reach one copy of a value through both its key and the compacted part of the event log.
         let in_memory: BTreeMap<_, _> = view
             .held()
-            .filter(|it| !it.is_evicted() && it.value_len() > disk.values.inline_bytes)
+            .filter(|it| is_evictable(it, disk.values.inline_bytes))
             .map(|it| (it.value().as_ptr(), it.value_len() as u64))
             .collect();
         let limits = [

@@ -3,7 +3,7 @@
 use metastore_proto::etcdserverpb::{CompactionRequest, DeleteRangeRequest, PutRequest};
 
 use super::*;
-use crate::mvcc::{COMPACTIONS_MAX, Changes, CompactionProgress};
+use crate::mvcc::{COMPACTIONS_MAX, Changes, CompactionProgress, Store};
 
 fn put(store: &mut Store, key: &str, value: &str) {
     let put = PutRequest {

@@ -10,10 +10,10 @@ use std::vec;
 
 use bytes::{Buf, Bytes};
 
-use super::encoding::{Fields, Sink, encode_field_head};
-use super::piece::Piece;
+use crate::mvcc::encoding::{Fields, Sink, encode_field_head};
 use crate::mvcc::record::Record;
 use crate::mvcc::values::file_set::FileSet;
+use crate::mvcc::values::piece::Piece;
 use crate::sizes::Size;
 
 /// Bytes that are encoded at a time. Longer keys and values are not copied.

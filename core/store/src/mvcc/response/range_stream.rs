@@ -2,11 +2,11 @@
 
 use metastore_proto::etcdserverpb::RangeRequest;
 
-use super::encoding::Fields;
 use super::selection::RangeSelection;
 use crate::api::error::KvError;
 use crate::api::key::KeyRange;
 use crate::mvcc::View;
+use crate::mvcc::encoding::Fields;
 use crate::mvcc::range::{self, limit};
 use crate::mvcc::record::Record;
 use crate::mvcc::work::Work;
@@ -44,8 +44,22 @@ enum Stop {
     Skipping(Vec<u8>),
 }
 
+impl View {
+    /// Reads a range in chunks of about `chunk_bytes`. All chunks read this view.
+    ///
+    /// The request must have passed [`crate::api::validate::range_stream`].
+    pub fn range_stream(
+        &self,
+        request: &RangeRequest,
+        chunk_bytes: usize,
+    ) -> Result<RangeStream, KvError> {
+        let at = self.readable(request.revision)?;
+        RangeStream::new(self.clone(), at, request.clone(), chunk_bytes)
+    }
+}
+
 impl RangeStream {
-    pub(crate) fn new(
+    fn new(
         view: View,
         at: i64,
         request: RangeRequest,

@@ -11,12 +11,13 @@ use metastore_proto::etcdserverpb::{
 };
 use prost::Message;
 
-use super::encoding::{Fields, field_len};
 use super::lazy_message::TAG_KVS;
-use super::piece::Load;
 use crate::api::error::KvError;
 use crate::api::key::KeyRange;
+use crate::mvcc::encoding::{Fields, field_len};
 use crate::mvcc::values::file_set::{FileSet, ValueError, Wait};
+use crate::mvcc::values::needs_files;
+use crate::mvcc::values::piece::Load;
 use crate::mvcc::work::Work;
 use crate::mvcc::{LazyMessage, Record, View, header, range};
 
@@ -50,6 +51,24 @@ pub struct TxnSelection {
 }
 
 impl View {
+    /// Reads a range at the revision of the request. It may wait for the disk.
+    ///
+    /// The header has the revision of the view, not the requested one. The request must have passed
+    /// [`crate::api::validate::range`].
+    pub fn range(&self, request: &RangeRequest) -> Result<RangeResponse, KvError> {
+        self.select_range(request, &mut Work::unbounded())?.read()
+    }
+
+    /// Runs a transaction for which [`is_read_only`](crate::mvcc::txn::is_read_only) is true. It may wait for the disk.
+    pub fn txn_read_only(&self, request: &TxnRequest) -> Result<TxnResponse, KvError> {
+        let selection = self.select_txn(request, &mut Work::unbounded(), usize::MAX)?;
+        let mut selection = selection.expect("there is no limit");
+        selection
+            .load(Wait::ForDisk)
+            .map_err(|_| KvError::Unreadable)?;
+        Ok(selection.into_response())
+    }
+
     /// Selects the records that [`View::range`] returns.
     ///
     /// # Errors
@@ -169,7 +188,7 @@ impl View {
         let (mut kvs_bytes, mut lacks_values) = (0, false);
         let records = found.records.into_iter().map(|record| {
             kvs_bytes += field_len(fields.len(record));
-            lacks_values |= fields.lacks_value(record);
+            lacks_values |= fields.has_values() && needs_files([record]);
             record.clone()
         });
         RangeSelection {

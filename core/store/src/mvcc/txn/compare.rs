@@ -7,7 +7,7 @@ use metastore_proto::etcdserverpb::compare::{CompareResult, CompareTarget, Targe
 
 use crate::api::error::KvError;
 use crate::api::key::KeyRange;
-use crate::mvcc::values::value_order;
+use crate::mvcc::values::needs_files;
 use crate::mvcc::work::Work;
 use crate::mvcc::{INLINE_BYTES_MAX, Record, View};
 
@@ -33,7 +33,7 @@ pub(super) fn holds(view: &View, compare: &Compare, work: &mut Work) -> Result<b
             true => {
                 let (given, end) = (given_value(compare), &compare.range_end);
                 matches(
-                    value_order::compare(view, record, given, (visited, end), work)?,
+                    value_order(view, record, given, (visited, end), work)?,
                     compare,
                 )
             }
@@ -47,6 +47,25 @@ pub(super) fn holds(view: &View, compare: &Compare, work: &mut Work) -> Result<b
     let zeros_hold =
         || compare.target != CompareTarget::Value as i32 && number_holds(None, compare);
     Ok(exists || zeros_hold())
+}
+
+/// How the value of `record` compares with `given`. `visited` keys were compared before, and those up to `range_end` are next.
+fn value_order(
+    view: &View,
+    record: &Record,
+    given: &[u8],
+    (visited, range_end): (usize, &[u8]),
+    work: &mut Work,
+) -> Result<Ordering, KvError> {
+    match &mut work.compared {
+        _ if !needs_files([record]) => Ok(record.value().cmp(given)),
+        Some(compared) => {
+            let rest = KeyRange::new(record.key(), range_end);
+            // Looking ahead is not charged, so it must stay in proportion to what is.
+            compared.order(record, view.newest_retained(rest).take(2 * visited + 1))
+        }
+        None => Ok(work.load(&view.files, record)?.value().cmp(given)),
+    }
 }
 
 /// The cost of comparing one key. A value that some member may have evicted is read in full, because of its checksum.

@@ -9,22 +9,8 @@ use metastore_proto::etcdserverpb::request_op::Request;
 use super::compare;
 use crate::api::error::KvError;
 use crate::mvcc::View;
+use crate::mvcc::values::demand::{Cursor, Level};
 use crate::mvcc::work::Work;
-
-#[derive(Debug, Default)]
-pub(crate) struct Cursor {
-    /// The progress in each transaction that has been entered, the outermost first.
-    levels: Vec<Level>,
-    /// The cost of the finished compares.
-    work: u64,
-}
-
-#[derive(Debug, Default)]
-struct Level {
-    compares: usize,
-    has_failed: bool,
-    operations: usize,
-}
 
 impl Cursor {
     /// Evaluates the remaining compares. `work` must have counted nothing yet.

@@ -3,7 +3,6 @@
 //! A fetch replaces evicted records in place. Those that are still evicted afterwards are the ones that it could not get.
 
 use crate::mvcc::record::Record;
-use crate::mvcc::view::View;
 
 /// Takes records until they have `bytes` with their values. The result is empty only if there are no more records.
 pub fn take_batch(records: impl Iterator<Item = Record>, bytes: usize) -> Vec<Record> {
@@ -18,9 +17,17 @@ pub fn take_batch(records: impl Iterator<Item = Record>, bytes: usize) -> Vec<Re
     batch
 }
 
-/// The records of `batch` that lack their values.
-pub fn unloaded(batch: &[Record]) -> Vec<Record> {
-    Vec::from_iter(batch.iter().filter(|it| it.is_evicted()).cloned())
+/// Whether any of `records` has to be fetched before its value can be used.
+#[inline]
+pub fn needs_files<'a>(records: impl IntoIterator<Item = &'a Record>) -> bool {
+    records.into_iter().any(Record::is_evicted)
+}
+
+/// Those of `records` that have to be fetched before their values can be used.
+pub fn unloaded<'a>(
+    records: impl IntoIterator<Item = &'a Record>,
+) -> impl Iterator<Item = &'a Record> {
+    records.into_iter().filter(|it| it.is_evicted())
 }
 
 /// Where the answer to a fetch of the [`unloaded`] records goes, in the same order.
@@ -28,12 +35,13 @@ pub fn places(batch: &mut [Record]) -> impl Iterator<Item = &mut Record> {
     batch.iter_mut().filter(|it| it.is_evicted())
 }
 
-impl View {
-    /// Loads about `bytes` of the evicted records that follow `last`, and waits for the disk. Damaged ones stay evicted.
-    pub(crate) fn load_after(&self, last: Option<&Record>, bytes: usize) -> Vec<Record> {
-        let evicted = self.retained_after(last).filter(|it| it.is_evicted());
-        let mut batch = take_batch(evicted.cloned(), bytes);
-        self.files.load_intact(&mut batch);
-        batch
+/// The result of a fetch for one record of its batch.
+///
+/// # Errors
+/// The record itself, if the fetch could not get its value.
+pub fn fetched(record: Record) -> Result<Record, Record> {
+    match record.is_evicted() {
+        true => Err(record),
+        false => Ok(record),
     }
 }

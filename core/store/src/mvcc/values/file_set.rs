@@ -10,9 +10,9 @@ use std::{fmt, io};
 
 use slab::Slab;
 
+use super::batch::{places, unloaded};
 use super::value_table::{Location, ValueTable};
 use crate::mvcc::record::Record;
-use crate::mvcc::view::View;
 
 /// Adjacent values are read together up to this many bytes.
 const READ_BYTES_MAX: u64 = 256 << 10;
@@ -208,7 +208,7 @@ impl FileSet {
     /// # Errors
     /// Stops at the first value that cannot be read. Others may have been loaded.
     pub fn load(&self, records: &mut [Record], wait: Wait) -> Result<(), ValueError> {
-        let mut places = Vec::from_iter(super::batch::places(records));
+        let mut places = Vec::from_iter(places(records));
         let evicted = Vec::from_iter(places.iter().map(|it| Record::clone(it)));
         self.read(&evicted, wait, |index, value| {
             *places[index] = evicted[index].with_value(value)
@@ -227,8 +227,7 @@ impl FileSet {
     /// A set that reads only these records, and so keeps no other file from being deleted.
     pub(crate) fn only_for<'a>(&self, records: impl Iterator<Item = &'a Record>) -> Self {
         let (mut set, mut keys) = (Self::default(), BTreeMap::new());
-        let evicted = records.filter(|it| it.is_evicted());
-        let locations = evicted
+        let locations = unloaded(records)
             .filter_map(|it| self.table.get(it.position()))
             .map(|it| {
                 let add = || {
@@ -244,10 +243,9 @@ impl FileSet {
         set
     }
 
-    /// Whether the value of each evicted record of `view` is in one of these files.
-    pub fn has_values_of(&self, view: &View) -> bool {
-        let mut evicted = view.held().filter(|it| it.is_evicted());
-        evicted.all(|it| self.table.get(it.position()).is_some())
+    /// Whether these files have every value that `records` lack.
+    pub fn has_values_of<'a>(&self, records: impl IntoIterator<Item = &'a Record>) -> bool {
+        unloaded(records).all(|it| self.table.get(it.position()).is_some())
     }
 
     /// Verifies all files, and describes the broken ones.
@@ -290,13 +288,13 @@ impl FileSet {
         files.retain(|_, it| it.live_bytes > 0);
     }
 
-    /// Forgets the values that neither `view` nor a later view can read, and the files that have no others.
+    /// Forgets the values of all records but `held`, and the files that have no others.
     ///
-    /// Compacted records stay until they are removed, because watchers and backups may still read them.
-    pub fn retain_values_of(&mut self, view: &View) {
+    /// `held` must include the compacted records that are not removed yet, because watchers and backups may still read them.
+    pub fn retain_values_of<'a>(&mut self, held: impl Iterator<Item = &'a Record>) {
         let files = &mut self.value_files;
         if !files.is_empty() {
-            let positions = view.held().map(Record::position);
+            let positions = held.map(Record::position);
             self.table.retain(positions, |it| {
                 files[it.file as usize].live_bytes -= u64::from(it.len)
             });

@@ -1,4 +1,4 @@
-//! Compares and sorts records by values that may not fit into memory together.
+//! Sorts records by values that may not fit into memory together.
 //!
 //! The sort is a most-significant-digit radix sort. It orders the records by where each value departs from the first one, and by
 //! a window from there on. It then does the same with each group of ties. So equal values are read only once.
@@ -6,38 +6,11 @@
 use std::cmp::Ordering;
 
 use crate::api::error::KvError;
-use crate::api::key::KeyRange;
 use crate::mvcc::record::Record;
-use crate::mvcc::view::View;
-use crate::mvcc::work::Work;
 use crate::sizes::Size;
 
 /// The memory of all windows of one pass, in bytes.
 const WINDOWS_BYTES: usize = 4 << 20;
-
-/// How the value of `record` compares with `given`. `visited` keys were compared before, and those up to `range_end` are next.
-pub(crate) fn compare(
-    view: &View,
-    record: &Record,
-    given: &[u8],
-    (visited, range_end): (usize, &[u8]),
-    work: &mut Work,
-) -> Result<Ordering, KvError> {
-    match &mut work.compared {
-        _ if !record.is_evicted() => Ok(record.value().cmp(given)),
-        Some(compared) => {
-            let rest = KeyRange::new(record.key(), range_end);
-            // Looking ahead is not charged, so it must stay in proportion to what is.
-            compared.order(record, view.newest_retained(rest).take(2 * visited + 1))
-        }
-        None => Ok(work.load(view, record)?.value().cmp(given)),
-    }
-}
-
-/// Whether only [`sort`] can order these records, because a value is not in memory.
-pub(crate) fn needs_files(records: &[&Record]) -> bool {
-    records.iter().any(|it| it.is_evicted())
-}
 
 /// Where a value departs from the pivot. It is small, because a full store needs one for each key.
 struct Departure {
@@ -58,12 +31,11 @@ impl Departure {
     }
 }
 
-/// Sorts `records` by value. Equal ones keep their order.
+/// Sorts `records` by value. Equal ones keep their order. `load` returns a record with its value.
 pub(crate) fn sort(
-    view: &View,
     records: &mut [&Record],
     descending: bool,
-    work: &mut Work,
+    mut load: impl FnMut(&Record) -> Result<Record, KvError>,
 ) -> Result<(), KvError> {
     let mut ties = vec![(0..records.len(), 0)];
     while let Some((span, offset)) = ties.pop() {
@@ -71,7 +43,7 @@ pub(crate) fn sort(
         let width = Size::SortWindowsBytes
             .or(WINDOWS_BYTES)
             .div_ceil(span.len());
-        let pivot = work.load(view, records[span.start])?;
+        let pivot = load(records[span.start])?;
         let pivot = &pivot.value()[offset..];
         let unsorted = records[span.clone()].to_vec();
         let longest = unsorted.iter().map(|it| it.value_len() - offset).max();
@@ -79,7 +51,7 @@ pub(crate) fn sort(
         let mut windows = Vec::with_capacity(stride * span.len());
         let mut departures = Vec::with_capacity(span.len());
         for (record, index) in unsorted.iter().zip(0..) {
-            let loaded = work.load(view, record)?;
+            let loaded = load(record)?;
             let rest = &loaded.value()[offset..];
             let shared = pivot.iter().zip(rest).take_while(|(a, b)| a == b).count();
             let side = rest.get(shared).cmp(&pivot.get(shared));

@@ -10,6 +10,7 @@ use crate::mvcc::history::History;
 use crate::mvcc::keyspace::KeyspaceBuilder;
 use crate::mvcc::leases::Leases;
 use crate::mvcc::record::RecordPacker;
+use crate::mvcc::values::Evictions;
 use crate::mvcc::view::{FIRST_REVISION, NEVER_COMPACTED};
 use crate::mvcc::{Record, Store, View, footprint};
 
@@ -65,7 +66,7 @@ struct Contents {
     /// Takes them instead after [`Decoder::pass_records`].
     passed: Option<Vec<Record>>,
     accepts_evicted: bool,
-    has_evicted: bool,
+    evictions: Evictions,
     /// The length up to which a value stays inline, and the bytes of longer ones that may still be kept.
     budget: Option<(usize, u64)>,
     overflow: Vec<Record>,
@@ -282,17 +283,17 @@ impl Contents {
     }
 
     fn push_record(&mut self, bytes: &[u8], header: &Header) -> Result<(), Reason> {
-        let record = self
-            .packer
-            .restore(bytes)
-            .filter(|it| self.accepts_evicted || !it.is_evicted());
+        let record = match self.accepts_evicted {
+            true => self.packer.restore(bytes),
+            false => self.packer.restore_with_value(bytes),
+        };
         let record = self.within_budget(record.ok_or("an invalid record")?);
         if record.mod_revision() > header.revision {
             return Err("a record newer than the snapshot");
         }
         self.records += 1;
         self.index_bytes += index_bytes(&record);
-        self.has_evicted |= record.is_evicted();
+        self.evictions.note(&record);
         if let Some(increment) = &mut self.increment {
             return increment.push(record, header.compact_revision);
         }
@@ -364,7 +365,7 @@ impl Contents {
             log: place_events(self.events, &header)?,
             revision: header.revision,
             compact_revision: header.compact_revision,
-            has_evicted: self.has_evicted,
+            evictions: self.evictions,
             ..View::empty()
         };
         let mut store = Store::from_view(view, self.bytes);

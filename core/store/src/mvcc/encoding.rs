@@ -54,9 +54,9 @@ impl Fields {
         }
     }
 
-    /// Whether the value has to be loaded before the record can be encoded.
-    pub(crate) fn lacks_value(self, record: &Record) -> bool {
-        self.value && record.is_evicted()
+    /// Whether the response includes the values.
+    pub(crate) fn has_values(self) -> bool {
+        self.value
     }
 
     /// Appends a record as a `KeyValue` field of an enclosing message.

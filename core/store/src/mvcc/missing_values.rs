@@ -3,9 +3,7 @@
 //! Apply itself never reads a file and never fails for lack of a value. Its result therefore cannot depend on which values
 //! a member has in memory, or on damage to its disk.
 
-use std::cmp::Ordering;
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use metastore_proto::etcdserverpb::compare::CompareTarget;
 use metastore_proto::etcdserverpb::range_request::SortTarget;
@@ -15,103 +13,12 @@ use metastore_proto::etcdserverpb::{PutRequest, RangeRequest, TxnRequest};
 use crate::api::command::Request;
 use crate::api::error::KvError;
 use crate::api::key::KeyRange;
-use crate::mvcc::record::{Position, Record};
-use crate::mvcc::txn::cursor::Cursor;
+use crate::mvcc::record::Record;
 use crate::mvcc::txn::{Branch, Operation};
+use crate::mvcc::values::{MissingValues, Purpose, unloaded};
 use crate::mvcc::work::Work;
 use crate::mvcc::write::Write;
 use crate::mvcc::{Changes, Store, View, range};
-
-/// Evicted records that an entry needs. It may need others once these are supplied.
-#[derive(Debug)]
-pub struct MissingValues {
-    /// The records whose values are needed.
-    pub records: Vec<Record>,
-    /// What they are needed for.
-    pub purpose: Purpose,
-}
-
-/// What an entry needs values for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Purpose {
-    /// A compare needs their order.
-    Compare,
-    /// Puts with `ignore_value` write them again.
-    Rewrite,
-    /// Only the response needs them.
-    Response,
-    /// None are listed, because the response would exceed its limit.
-    OversizeResponse,
-}
-
-/// How the evicted values that an entry compares are ordered. The values themselves might not fit into memory.
-#[derive(Debug, Default)]
-pub(crate) struct ComparedValues {
-    /// The values in the entry's compares, numbered from 1.
-    given: BTreeMap<Arc<[u8]>, usize>,
-    /// That of the last compare, with its number.
-    current: (Arc<[u8]>, usize),
-    orders: BTreeMap<usize, BTreeMap<Position, Ordering>>,
-    /// The total length of the values that were read for `orders`.
-    read_bytes: usize,
-    /// The total length of those that the present trial of the entry has used. The limit on its work bounds this.
-    used_bytes: usize,
-    /// What `used_bytes` was when the last compare began.
-    used_before_bytes: usize,
-    /// Where the search for missing values goes on, once a trial has lacked one.
-    cursor: Option<Cursor>,
-    /// What the last failed call of `order` has lacked.
-    pub(crate) missing: Option<MissingValues>,
-}
-
-impl ComparedValues {
-    /// Begins a compare with this value.
-    pub(crate) fn begin(&mut self, given: &[u8]) {
-        let (given, next) = (Arc::<[u8]>::from(given), self.given.len() + 1);
-        let number = *self.given.entry(Arc::clone(&given)).or_insert(next);
-        (self.current, self.used_before_bytes) = ((given, number), self.used_bytes);
-    }
-
-    /// Takes a loaded value that the last compare has lacked.
-    pub(crate) fn insert(&mut self, record: &Record) {
-        let (given, number) = &self.current;
-        self.read_bytes += record.value_len();
-        if self.cursor.is_none() {
-            (self.cursor, self.used_before_bytes) = (Some(Cursor::default()), 0);
-        }
-        let orders = self.orders.entry(*number).or_default();
-        orders.insert(record.position(), record.value().cmp(given));
-    }
-
-    /// How the value of `record` compares with the given one. `rest` has this record and those that are compared after it.
-    pub(crate) fn order<'a>(
-        &mut self,
-        record: &Record,
-        rest: impl Iterator<Item = &'a Record>,
-    ) -> Result<Ordering, KvError> {
-        let orders = self.orders.get(&self.current.1);
-        let known = |it: &Record| orders?.get(&it.position());
-        if let Some(order) = known(record) {
-            self.used_bytes += record.value_len();
-            return Ok(*order);
-        }
-        // A compare ends at its first mismatch. Reading at most twice what is used keeps both the rounds and the unnecessary
-        // reads few.
-        let ahead_bytes = (2 * self.used_bytes).saturating_sub(self.read_bytes);
-        let mut taken_bytes = 0;
-        let is_affordable = |it: &&Record| {
-            let before = taken_bytes;
-            taken_bytes += it.value_len();
-            before <= ahead_bytes
-        };
-        let missing = rest.filter(|it| it.is_evicted() && known(it).is_none());
-        self.missing = Some(MissingValues {
-            records: missing.take_while(is_affordable).cloned().collect(),
-            purpose: Purpose::Compare,
-        });
-        Err(KvError::Unreadable)
-    }
-}
 
 /// Calls `visit` for every put in a request, in both branches and at every depth.
 pub fn for_each_put<'a>(request: &'a Request, visit: &mut impl FnMut(&'a PutRequest)) {
@@ -139,16 +46,11 @@ impl Store {
         request: &Request,
         work: &mut Work,
     ) -> Option<MissingValues> {
-        let compared = work.compared.as_mut()?;
-        let (mut cursor, Request::Txn(txn)) = (compared.cursor.take()?, request) else {
+        let (mut cursor, Request::Txn(txn)) = (work.compared.as_mut()?.resume()?, request) else {
             return None;
         };
-        compared.used_bytes = compared.used_before_bytes;
         cursor.resume(&self.view, txn, work).err()?;
-        let compared = work.compared.as_mut()?;
-        let missing = compared.missing.take()?;
-        compared.cursor = Some(cursor);
-        Some(missing)
+        work.compared.as_mut()?.suspend(cursor)
     }
 
     /// The next values that `request` needs, or `None` if it can be applied. `work` must have the compared values so far.
@@ -161,7 +63,7 @@ impl Store {
     ) -> Option<MissingValues> {
         let (with_response, mut response_bytes) = (response_bytes_max.is_some(), 0);
         if let Some(compared) = &mut work.compared {
-            compared.used_bytes = 0;
+            compared.restart();
         }
         let Ok(operations) = self
             .view
@@ -197,8 +99,7 @@ impl Store {
             if with_response {
                 let records = view.returned_by(operation);
                 response_bytes += records.iter().map(|it| it.size()).sum::<u64>();
-                let evicted = records.into_iter().filter(|it| it.is_evicted());
-                returned.extend(evicted.map(|it| (it.position(), it.clone())));
+                returned.extend(unloaded(records).map(|it| (it.position(), it.clone())));
             }
             match (&mut trial, operation) {
                 // The copy gets an empty value instead of the missing one. That can only lower later costs.
@@ -244,7 +145,7 @@ impl View {
             other => other.unwrap_or_default(),
         };
         let mut rewritten = operations.iter().filter_map(|it| self.rewritten_by(it));
-        rewritten.try_for_each(|it| work.load(self, it).map(drop))
+        rewritten.try_for_each(|it| work.load(&self.files, it).map(drop))
     }
 
     /// The evicted records on which the effect of `request` may depend, in this state or a later one without further
@@ -252,7 +153,7 @@ impl View {
     pub fn possible_inputs(&self, request: &Request) -> Option<Vec<&Record>> {
         let mut found = Vec::new();
         match request {
-            _ if !self.has_evicted => {}
+            _ if !self.may_lack_values() => {}
             Request::Put(put) => found.extend(self.rewritten_by(&Operation::Put(put))),
             Request::Txn(txn) => self.add_possible_inputs(txn, &mut found)?,
             _ => {}
@@ -303,7 +204,7 @@ impl View {
     }
 
     fn evicted_value_of(&self, key: &[u8]) -> Option<&Record> {
-        Some(self.history(key)?.newest()).filter(|it| it.is_evicted())
+        unloaded([self.history(key)?.newest()]).next()
     }
 
     fn rewritten_by(&self, operation: &Operation<'_>) -> Option<&Record> {

@@ -2,10 +2,9 @@
 
 use std::sync::Arc;
 
-use super::encoding::Sink;
+use super::file_set::{FileSet, ValueError, Wait};
+use crate::mvcc::encoding::Sink;
 use crate::mvcc::record::Record;
-use crate::mvcc::values::file_set::{FileSet, ValueError, Wait};
-use crate::mvcc::view::View;
 
 /// Encoded bytes that are available once [`Piece::load`] has succeeded.
 #[derive(Debug)]
@@ -25,7 +24,7 @@ pub trait Load {
     /// See [`FileSet::read`]. The call may be repeated.
     fn load(&mut self, wait: Wait) -> Result<(), ValueError>;
 
-    /// Supplies a value that [`View::repaired`] has found.
+    /// Supplies a value that [`View::repaired`](crate::mvcc::View::repaired) has found.
     fn supply(&mut self, record: &Record);
 }
 
@@ -57,6 +56,21 @@ impl Piece {
     }
 }
 
+impl Sink for Piece {
+    fn bytes(&mut self) -> &mut Vec<u8> {
+        &mut self.bytes
+    }
+
+    fn append_value(&mut self, record: &Record) {
+        if !record.is_evicted() {
+            return self.bytes.append_value(record);
+        }
+        self.missing.push(record.clone());
+        self.offsets.push(self.bytes.len());
+        self.bytes.resize(self.bytes.len() + record.value_len(), 0);
+    }
+}
+
 impl Load for Piece {
     fn load(&mut self, wait: Wait) -> Result<(), ValueError> {
         let fill = |index: usize, value: &[u8]| {
@@ -77,32 +91,5 @@ impl Load for Piece {
             self.bytes[self.offsets.swap_remove(index)..][..record.value_len()]
                 .copy_from_slice(record.value());
         }
-    }
-}
-
-impl Sink for Piece {
-    fn bytes(&mut self) -> &mut Vec<u8> {
-        &mut self.bytes
-    }
-
-    fn append_value(&mut self, record: &Record) {
-        if !record.is_evicted() {
-            return self.bytes.append_value(record);
-        }
-        self.missing.push(record.clone());
-        self.offsets.push(self.bytes.len());
-        self.bytes.resize(self.bytes.len() + record.value_len(), 0);
-    }
-}
-
-impl View {
-    /// The record with its value, if this view has an intact copy of one that is damaged in an earlier view. It may wait
-    /// for the disk.
-    pub fn repaired(&self, damaged: &Record) -> Option<Record> {
-        let mut record = self.own_copy(damaged).filter(|it| *it == damaged)?.clone();
-        self.files
-            .load(std::slice::from_mut(&mut record), Wait::ForDisk)
-            .ok()?;
-        Some(record)
     }
 }
