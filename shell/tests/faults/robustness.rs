@@ -8,7 +8,9 @@ mod raft_log;
 use std::fs::File;
 use std::time::Duration;
 
-use metastore_test_support::eventually::eventually;
+use metastore_proto::etcdserverpb::StatusRequest;
+use metastore_test_support::cluster::status_text;
+use metastore_test_support::eventually::{eventually, within};
 use metastore_test_support::line_process::LineProcess;
 use metastore_test_support::random::{Random, number_from_environment, seed_of_this_run};
 use tokio::time::sleep;
@@ -94,6 +96,7 @@ async fn run(fault: Fault, traffic: &str, random: &mut Random, keeps_files: bool
     cluster.wait_for_voters().await;
     // The clients wait for a second before they reconnect.
     sleep(Duration::from_secs(2)).await;
+    wait_for_enough_traffic(&cluster).await;
     assert_eq!(judge.ask("stop"), "stopped");
     cluster.kill(cluster.all());
     let mut verdict = match segments.committed_requests() {
@@ -112,4 +115,17 @@ async fn run(fault: Fault, traffic: &str, random: &mut Random, keeps_files: bool
         );
     }
     verdict
+}
+
+/// The judge refuses a history with fewer than 200 operations or events, and a busy machine needs longer for them.
+async fn wait_for_enough_traffic(cluster: &Cluster) {
+    within(Duration::from_secs(60), "200 revisions", async || {
+        let mut maintenance = cluster.connect(0).await?.maintenance;
+        let status = maintenance.status(StatusRequest {}).await;
+        let header = status.map_err(status_text)?.into_inner().header.unwrap();
+        (header.revision > 200)
+            .then_some(())
+            .ok_or(format!("{header:?}"))
+    })
+    .await;
 }
