@@ -4,6 +4,7 @@ use std::time::Duration;
 use std::{fs, io};
 
 use metastore_checkers::linearizability::UNCHECKED_PREFIX;
+use metastore_core::state::cluster::TEST_VERSION;
 use metastore_links::Condition;
 use metastore_proto::etcdserverpb::{Member, PutRequest};
 use metastore_test_support::cluster::status_text;
@@ -19,7 +20,7 @@ use super::cluster::Cluster;
 const REPLACEMENT_LIMIT: Duration = Duration::from_secs(90);
 /// The error with which a new member exits if it cannot reach the cluster.
 const REACHES_NOBODY: &str = "cannot fetch cluster info from peer urls";
-/// If this variable is 1, a debug build also supports the cluster version 999.
+/// If this variable is 1, a debug build also supports the cluster version [`TEST_VERSION`].
 const NEXT_VERSION: &str = "METASTORE_TEST_NEXT_VERSION";
 
 /// Unless its name says otherwise, a fault hits the leader in two cases of three, and else a follower.
@@ -253,7 +254,8 @@ async fn upgrade(cluster: &Cluster, pause: Duration) {
         cluster.wait_for_voters().await;
         sleep(pause).await;
     }
-    wait_for_metric(cluster, "metastore_cluster_version 999").await;
+    let version = format!("metastore_cluster_version {TEST_VERSION}");
+    wait_for_metric(cluster, &version).await;
 }
 
 /// Waits until the metrics of the first member have this line.
