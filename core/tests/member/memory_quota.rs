@@ -21,42 +21,42 @@ impl Cluster {
     }
 
     /// The quota that all members apply.
-    fn least_memory(&self) -> Option<Limit> {
+    fn memory_limit(&self) -> Option<Limit> {
         let mut known = self.members.values().map(|it| it.published().limits.memory);
-        let least = known.next().expect("a member");
-        assert!(known.all(|it| it == least), "all go by the same");
-        least
+        let first = known.next().expect("a member");
+        assert!(known.all(|it| it == first), "all go by the same");
+        first
     }
 }
 
 #[test]
-fn the_smallest_memory_quota_of_the_members_applies() {
+fn the_memory_quota_that_a_quorum_has_applies() {
     let mut cluster = three();
-    assert_eq!(cluster.least_memory(), None, "nobody knows of a limit");
+    assert_eq!(cluster.memory_limit(), None, "nobody knows of a limit");
     let leader = cluster.leader().expect("a leader");
-    let small = (1..=3).find(|id| *id != leader).expect("a follower");
+    let follower = (1..=3).find(|id| *id != leader).expect("a follower");
     let quota = |member, bytes| Some(Limit { member, bytes });
     cluster.publish_memory_quota(1, leader, 5000);
-    cluster.publish_memory_quota(2, small, 1000);
-    assert_eq!(cluster.least_memory(), quota(small, 1000));
-    cluster.cut_off = vec![small];
-    cluster.pass(Duration::from_secs(5));
-    let others = cluster.members.iter().filter(|(id, _)| **id != small);
+    cluster.publish_memory_quota(2, follower, 1000);
+    assert_eq!(cluster.memory_limit(), quota(leader, 5000));
+    // It has restarted with more memory.
+    cluster.publish_memory_quota(3, follower, 9000);
+    assert_eq!(cluster.memory_limit(), quota(follower, 9000));
+    cluster.cut_off = vec![follower];
+    cluster.pass(Duration::from_secs(15));
+    let others = cluster.members.iter().filter(|(id, _)| **id != follower);
     for (_, member) in others {
-        let least = member.published().limits.memory;
-        assert_eq!(least, quota(small, 1000), "it has to be able to come back");
+        let limit = member.published().limits.memory;
+        assert_eq!(limit, quota(leader, 5000), "the quorum needs the leader");
     }
     cluster.cut_off.clear();
-    cluster.pass(Duration::from_secs(5));
-    // It has restarted with more memory.
-    cluster.publish_memory_quota(3, small, 9000);
-    assert_eq!(cluster.least_memory(), quota(leader, 5000));
-    cluster.publish_memory_quota(4, small, 1000);
+    cluster.pass(Duration::from_secs(15));
+    assert_eq!(cluster.memory_limit(), quota(follower, 9000));
     let leader = cluster.leader().expect("a leader");
-    assert_ne!(leader, small, "nobody asked it to lead");
-    cluster.change(leader, 5, MembershipChange::Remove { id: small });
+    assert_ne!(leader, follower, "nobody asked it to lead");
+    cluster.change(leader, 5, MembershipChange::Remove { id: follower });
     cluster.pass(Duration::from_secs(5));
-    assert!(cluster.removed.contains(&small));
-    cluster.members.remove(&small);
-    assert_eq!(cluster.least_memory().map(|it| it.bytes), Some(5000));
+    assert!(cluster.removed.contains(&follower));
+    cluster.members.remove(&follower);
+    assert_eq!(cluster.memory_limit().map(|it| it.bytes), Some(5000));
 }
