@@ -98,7 +98,7 @@ fn the_escapes_of_the_kernel_are_removed_from_paths() {
 }
 
 #[test]
-fn the_budget_fits_the_state_with_its_tombstones_and_any_state_of_release_0_2() {
+fn the_budget_fits_the_state_with_its_tombstones_and_has_a_floor() {
     let budget = |bytes: u64, source| MemoryBudget::within(&MemoryLimit { bytes, source });
     for bytes in [1, 100 << 20, 300 << 20, 4 << 30, u64::MAX] {
         let MemoryBudget {

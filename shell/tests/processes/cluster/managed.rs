@@ -250,17 +250,6 @@ async fn a_waiting_member_exits_when_its_directory_is_filled_or_replaced() {
 }
 
 #[tokio::test]
-async fn backups_from_before_release_0_2_0_also_prevent_a_bootstrap() {
-    let backups = tempfile::tempdir().unwrap();
-    let folder = backups.path().join("cluster/member");
-    std::fs::create_dir_all(&folder).unwrap();
-    std::fs::write(folder.join("20260101T000001.000Z-5-0000000a.db"), "").unwrap();
-    let mut cluster = managed(1, &[&format!("--backup-url={}", backups.path().display())]);
-    cluster.members[0].spawn();
-    logs(&cluster.members[0], "--bootstrap-despite-backups").await;
-}
-
-#[tokio::test]
 async fn only_a_certificate_for_that_member_may_replace_it() {
     let (authority, mut cluster) = (Authority::new("ca"), Cluster::of(3, &[]));
     cluster.use_tls(&authority.flags());
