@@ -97,6 +97,7 @@ fn replication_resumes_at_once_after_only_the_leader_was_cut_off() {
 
 /// Only the bridge has both the newest log and a majority. It can campaign only while the old leader is silent.
 #[test]
+#[ignore = "takes over ten seconds of CPU time, so CI runs it"]
 fn a_hopeless_rival_does_not_keep_the_only_electable_member_from_campaigning() {
     for seed in 0..150 {
         let mut cluster = Cluster::new(0);

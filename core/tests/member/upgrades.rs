@@ -55,6 +55,7 @@ impl Cluster {
 }
 
 #[test]
+#[ignore = "takes over ten seconds of CPU time, so CI runs it"]
 fn the_version_rises_only_when_all_members_run_the_new_release_together() {
     let releases = [OLD, NEW, DOWN];
     let all = (0..27).map(|it| [it % 3, it / 3 % 3, it / 9].map(|it| releases[it]));
