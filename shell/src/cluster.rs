@@ -6,4 +6,3 @@ pub(crate) mod ids;
 pub(crate) mod managed;
 pub(crate) mod peer_urls;
 mod srv;
-pub(crate) mod version;

@@ -21,6 +21,7 @@ mod security;
 mod support;
 mod urls;
 mod value;
+pub(crate) mod version;
 mod yaml_file;
 mod yaml_tree;
 

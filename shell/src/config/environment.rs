@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::error::{ConfigError, SettingOrigin};
 use super::flag_table;
 use super::value::FlagValues;
-use crate::cluster::version;
+use crate::config::version;
 
 /// The prefixes of variables that set flags. Earlier ones override later ones.
 const PREFIXES: [&str; 2] = ["METASTORE_", "ETCD_"];

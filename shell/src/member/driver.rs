@@ -34,7 +34,7 @@ use super::waiter::Waiter;
 use super::wal_queue::WalQueue;
 use super::{space_alarm, wal_stall};
 use crate::auth::Tokens;
-use crate::cluster::version::supported_version;
+use crate::config::version::supported_version;
 use crate::disk::checkpoint_thread::Job;
 use crate::disk::read_threads::ReadThreads;
 use crate::disk::troubles::Troubles;

@@ -16,7 +16,7 @@ use super::Shared;
 use super::connections::ConnectionOptions;
 use crate::admission::RequestLimits;
 use crate::cluster::bootstrap::Bootstrap;
-use crate::cluster::version::supported_version;
+use crate::config::version::supported_version;
 use crate::config::{AutoCompaction, Config, Url};
 use crate::dispatch::message_max;
 use crate::http::HttpAccess;

@@ -15,8 +15,8 @@ use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::PeerConnection;
-use crate::cluster::version::supported_version;
 use crate::config::Url;
+use crate::config::version::supported_version;
 use crate::peers::dial::{self, AcceptedStream, DialError};
 use crate::peers::handshake::Handshake;
 use crate::peers::tunnel;
