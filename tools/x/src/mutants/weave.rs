@@ -106,8 +106,8 @@ pub(super) fn mutant_at(woven: &str, line: usize) -> Option<usize> {
 }
 
 const BEGIN: &str = "if metastore_core::mutant::is(";
-/// These give the switch the same path in all crates.
-const RAFT_IMPORT: &str = "extern crate metastore_store as metastore_core;\n";
+/// These give the switch the same path in all crates, and let mutants of the member look into entries.
+const RAFT_IMPORT: &str = "extern crate metastore_store as metastore_core;\npub use openraft;\n";
 const CORE_IMPORT: &str =
     "extern crate self as metastore_core;\npub use metastore_store::mutant;\n";
 
