@@ -13,7 +13,7 @@ impl State {
     }
 
     /// The next values that must be supplied before `command` can be applied, if there are any. See
-    /// [`Store::missing_values`].
+    /// `Store::missing_values`.
     pub fn missing_values(
         &mut self,
         command: &Command,
