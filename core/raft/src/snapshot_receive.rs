@@ -102,7 +102,7 @@ pub enum ChunkResult {
 pub struct Received {
     /// The last entry that the snapshot covers.
     pub position: Option<LogId>,
-    /// See [`continues`].
+    /// See `continues`.
     pub continues: bool,
     /// `None` if it has gone to the disk.
     pub in_memory: Option<Box<Snapshot>>,
