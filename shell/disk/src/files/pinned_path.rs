@@ -14,7 +14,9 @@ use parking_lot::Mutex;
 
 use crate::directories::is_lock_held;
 
-static PINS: Mutex<Vec<Weak<PinnedPath>>> = Mutex::new(Vec::new());
+/// Each pin with the directories that it guards. A check holds only the pins that concern it, because a pin that is held keeps
+/// its lock after its owner has dropped it.
+static PINS: Mutex<Vec<(Vec<PathBuf>, Weak<PinnedPath>)>> = Mutex::new(Vec::new());
 
 /// A directory or a lock file that a path must keep leading to, until this is dropped.
 #[derive(Debug)]
@@ -24,7 +26,6 @@ pub struct PinnedPath {
     /// The id of its file system.
     pub device: u64,
     inode: u64,
-    parents: Vec<PathBuf>,
     /// It stays open, so that nothing else can get its inode.
     file: File,
 }
@@ -32,18 +33,18 @@ pub struct PinnedPath {
 impl PinnedPath {
     /// While another one is at `path`, the files directly in it and in `parents` seem to be missing.
     pub(crate) fn new(path: PathBuf, parents: Vec<PathBuf>) -> io::Result<Arc<Self>> {
+        let guarded = [parents, vec![path.clone()]].concat();
         let file = File::open(&path)?;
         let found = file.metadata()?;
         let pin = Arc::new(Self {
             path,
             device: found.dev(),
             inode: found.ino(),
-            parents,
             file,
         });
         let mut pins = PINS.lock();
-        pins.retain(|it| it.strong_count() > 0);
-        pins.push(Arc::downgrade(&pin));
+        pins.retain(|(_, pin)| pin.strong_count() > 0);
+        pins.push((guarded, Arc::downgrade(&pin)));
         Ok(pin)
     }
 
@@ -80,11 +81,12 @@ impl PinnedPath {
 /// Returns `dir`, unless a pin shows that it has been replaced.
 pub(super) fn own_dir(dir: &Path) -> io::Result<&Path> {
     // The lock is released first, because one of the disks may hang.
-    let pins = Vec::from_iter(PINS.lock().iter().filter_map(Weak::upgrade));
+    let pins =
+        Vec::from_iter(PINS.lock().iter().filter_map(|(guarded, pin)| {
+            guarded.iter().any(|it| it == dir).then(|| pin.upgrade())?
+        }));
     for pin in pins {
-        if (pin.path == dir || pin.parents.iter().any(|it| it == dir))
-            && let Ok(found) = fs::metadata(&pin.path)
-        {
+        if let Ok(found) = fs::metadata(&pin.path) {
             pin.compare(&found)?;
         }
     }
@@ -95,4 +97,32 @@ pub(super) fn own_dir(dir: &Path) -> io::Result<&Path> {
 pub(super) fn own_file(path: &Path) -> io::Result<&Path> {
     path.parent().map(own_dir).transpose()?;
     Ok(path)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicBool, Ordering};
+    use std::thread;
+
+    use super::*;
+
+    #[test]
+    fn work_in_another_directory_does_not_prolong_a_lock() {
+        let [own, other] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        let _other = PinnedPath::new(other.path().into(), Vec::new()).unwrap();
+        let is_done = AtomicBool::new(false);
+        let is_always_free = thread::scope(|scope| {
+            scope.spawn(|| {
+                while !is_done.load(Ordering::Relaxed) {
+                    own_dir(other.path()).unwrap();
+                }
+            });
+            let is_free =
+                |_| PinnedPath::new(own.path().into(), Vec::new()).is_ok_and(|it| it.try_lock());
+            let is_always_free = (0..5_000).all(is_free);
+            is_done.store(true, Ordering::Relaxed);
+            is_always_free
+        });
+        assert!(is_always_free);
+    }
 }
