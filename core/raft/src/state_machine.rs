@@ -16,7 +16,7 @@ use prost::Message;
 use serde::{Deserialize, Serialize};
 
 use self::waits::ApplyWaits;
-use super::membership::{self, MembershipConfig};
+use super::membership::MembershipConfig;
 use super::outbox::SharedOutbox;
 use super::types::{Entry, LogId, Snapshot, SnapshotMeta, StoredMembership, TypeConfig};
 use crate::layout;
@@ -126,7 +126,12 @@ impl StateMachineData {
 
     /// The data of a restored state and its position.
     pub(super) fn at(mut state: State, meta: SnapshotMeta) -> Self {
-        state.set_learners(membership::learners(meta.last_membership.membership()).collect());
+        state.set_non_voters(
+            meta.last_membership
+                .membership()
+                .non_write_voter_ids()
+                .collect(),
+        );
         Self {
             state,
             last_applied: meta.last_log_id,
@@ -166,7 +171,7 @@ impl StateMachineData {
         self.state
             .readmit_members(membership.nodes().map(|(id, _)| *id));
         self.state
-            .set_learners(membership::learners(membership).collect());
+            .set_non_voters(membership.non_write_voter_ids().collect());
         self.state.end_alarms();
         self.membership = StoredMembership::new(Some(log_id), membership.clone());
         self.members_changed = true;

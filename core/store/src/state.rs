@@ -56,9 +56,9 @@ pub struct State {
     cluster: ClusterState,
     quotas: Arc<Quotas>,
     members: BTreeMap<u64, MemberAttributes>,
-    /// The learners of the applied membership.
-    learners: BTreeSet<u64>,
-    /// It follows from `members` and `learners`.
+    /// The members without a vote in the applied membership.
+    non_voters: BTreeSet<u64>,
+    /// It follows from `members` and `non_voters`.
     limits: Limits,
     /// The ids of all removed members. Shared with the views.
     removed: Arc<BTreeSet<u64>>,
@@ -132,7 +132,7 @@ impl State {
             cluster: ClusterState::default(),
             quotas: Arc::default(),
             members: BTreeMap::new(),
-            learners: BTreeSet::new(),
+            non_voters: BTreeSet::new(),
             limits: Limits::default(),
             removed: Arc::default(),
             digest: Digest::default(),
@@ -143,7 +143,7 @@ impl State {
         }
     }
 
-    /// Restores the state from a checkpoint. The voters' quotas take effect only after `set_learners` is called.
+    /// Restores the state from a checkpoint. The voters' quotas take effect only after `set_non_voters` is called.
     ///
     /// # Errors
     /// A description of the problem, if the leases do not match the keys or there are too many quotas.
@@ -170,7 +170,7 @@ impl State {
         })
     }
 
-    /// Restores the state from an in-memory snapshot. The voters' quotas take effect only after `set_learners` is
+    /// Restores the state from an in-memory snapshot. The voters' quotas take effect only after `set_non_voters` is
     /// called.
     pub fn from_view(view: &StateView, applied: u64) -> Self {
         let mut kv = Store::from_view(view.kv.clone(), view.bytes_in_use);
@@ -360,7 +360,7 @@ impl State {
             .insert(attributes.member_id, attributes.clone());
         let is_changed = before.is_none_or(|it| it.member_list != list);
         self.cluster
-            .update_desired_list(list, is_changed, &self.members, &self.learners);
+            .update_desired_list(list, is_changed, &self.members, &self.non_voters);
         self.cluster.raise_version(&self.members);
         self.update_limits();
         Ok(CommandResponse::MemberAnnounced)

@@ -60,3 +60,17 @@ fn the_memory_quota_that_a_quorum_has_applies() {
     cluster.members.remove(&follower);
     assert_eq!(cluster.memory_limit().map(|it| it.bytes), Some(5000));
 }
+
+#[test]
+fn the_quota_of_an_added_voter_applies_only_once_it_votes() {
+    let mut cluster = Cluster::new(1);
+    cluster.pass(Duration::from_secs(5));
+    cluster.publish_memory_quota(1, 1, 5000);
+    cluster.add(2, 2, false);
+    cluster.publish_memory_quota(3, 2, 1000);
+    let member = |cluster: &Cluster| cluster.memory_limit().map(|it| it.member);
+    assert_eq!(member(&cluster), Some(1), "no quorum needs the new one");
+    cluster.join(2);
+    cluster.pass(Duration::from_secs(10));
+    assert_eq!(member(&cluster), Some(2));
+}

@@ -35,6 +35,7 @@ pub(crate) struct Model {
     pub(super) attributes: Rc<BTreeMap<u64, MemberAttributes>>,
     /// The members as clients see them.
     pub(super) members: Rc<Vec<MemberInfo>>,
+    pub(super) non_voters: Rc<BTreeSet<u64>>,
     pub(super) removed: Rc<BTreeSet<u64>>,
     pub(super) sizes: Sizes,
 }
@@ -83,6 +84,8 @@ impl Model {
             is_learner: !peer.added_as_voter && !membership.is_voter(*id),
         });
         self.members = Rc::new(members.collect());
+        let ids = membership.members.keys().copied();
+        self.non_voters = Rc::new(ids.filter(|id| !membership.is_voter(*id)).collect());
         self.follow_attributes();
         self.end_alarms();
     }

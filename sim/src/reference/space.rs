@@ -30,13 +30,12 @@ pub(super) struct Space<'a> {
 }
 
 impl Model {
-    /// The smallest backend quota of the members that are not learners, and the room that a quorum of the present ones has.
+    /// The smallest backend quota of the voters, and the room that a quorum of the present ones has.
     pub(crate) fn limits(&self) -> Limits {
-        let is_learner = |id| self.members.iter().any(|it| it.id == id && it.is_learner);
         let voters = || {
             self.attributes
                 .values()
-                .filter(|it| !is_learner(it.member_id))
+                .filter(|it| !self.non_voters.contains(&it.member_id))
         };
         let absent = &self.cluster.absent;
         let present = || voters().filter(|it| !absent.contains(&it.member_id));

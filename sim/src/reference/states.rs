@@ -26,12 +26,7 @@ pub(super) fn check_model(state: &WholeState, model: &Model, before: &Model) -> 
     same("cluster", &state.cluster, &model.cluster)?;
     same("members", &state.members, &model.attributes)?;
     same("removed", &*state.removed, &model.removed)?;
-    let learners = model
-        .members
-        .iter()
-        .filter(|it| it.is_learner)
-        .map(|it| it.id);
-    same("learners", &state.learners, &learners.collect())?;
+    same("non_voters", &state.non_voters, &model.non_voters)?;
     same("limits", &state.limits, &model.limits())?;
     same("usage", &state.usage, &model.usage())?;
     let sizes = state

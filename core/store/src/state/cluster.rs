@@ -162,11 +162,11 @@ impl ClusterState {
         list: String,
         is_changed: bool,
         members: &BTreeMap<u64, MemberAttributes>,
-        learners: &BTreeSet<u64>,
+        non_voters: &BTreeSet<u64>,
     ) {
         let agreeing = members.values().filter(|it| it.member_list == list).count();
         let others = members.iter().filter(|it| it.1.member_list != list);
-        let objecting = others.filter(|it| !learners.contains(it.0)).count();
+        let objecting = others.filter(|it| !non_voters.contains(it.0)).count();
         if objecting == 0 || is_changed && agreeing > objecting {
             self.desired_list = list;
         }
@@ -255,7 +255,7 @@ mod tests {
     #[test]
     fn a_learner_neither_blocks_nor_dictates_the_list() {
         let mut state = State::new();
-        state.set_learners([2].into());
+        state.set_non_voters([2].into());
         for (member_id, list) in [(1, "old"), (2, "stale"), (1, "new")] {
             assert_ne!(state.cluster.desired_list, "stale");
             let attributes = MemberAttributes {

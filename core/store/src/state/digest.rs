@@ -109,7 +109,7 @@ impl StateHasher {
             kv: _,
             removed: _,
             // These follow from the membership and the attributes, or are local.
-            learners: _,
+            non_voters: _,
             limits: _,
             applied: _,
             work: _,

@@ -22,9 +22,10 @@ impl State {
         Usage::of(&self.kv)
     }
 
-    /// Tells the state which members are learners. Their limits do not count until they are promoted.
-    pub fn set_learners(&mut self, learners: BTreeSet<u64>) {
-        self.learners = learners;
+    /// Tells the state which members have no vote: learners, and added voters that are still catching up. No quorum needs
+    /// them, so their limits do not count.
+    pub fn set_non_voters(&mut self, non_voters: BTreeSet<u64>) {
+        self.non_voters = non_voters;
         self.update_limits();
     }
 
@@ -35,7 +36,7 @@ impl State {
     /// The limits if these voters were absent.
     pub fn limits_without(&self, absent: &[u64]) -> Limits {
         let members = self.members.values();
-        let voters = Vec::from_iter(members.filter(|it| !self.learners.contains(&it.member_id)));
+        let voters = Vec::from_iter(members.filter(|it| !self.non_voters.contains(&it.member_id)));
         Limits::of(&voters, absent)
     }
 

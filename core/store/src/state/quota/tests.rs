@@ -140,12 +140,12 @@ fn small_requests_that_write_large_values_again_stay_within_the_quota() {
 #[test]
 fn the_smallest_limit_of_any_voter_applies() {
     let mut state = State::with_quota(QUOTA);
-    state.set_learners(BTreeSet::from([3]));
+    state.set_non_voters(BTreeSet::from([3]));
     state.publish_limits(2, 5000, 0);
     state.publish_limits(3, 1000, 0);
     let backend = |state: &State| state.limits().backend.map(|it| (it.member, it.bytes));
     assert_eq!(backend(&state), Some((2, 5000)));
-    state.set_learners(BTreeSet::new());
+    state.set_non_voters(BTreeSet::new());
     assert_eq!(backend(&state), Some((3, 1000)));
 }
 
