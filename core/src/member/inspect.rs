@@ -11,7 +11,6 @@ use crate::api::command::Command;
 use crate::config::MemberConfig;
 use crate::raft::Raft;
 use crate::raft::log_storage::LogStorage;
-use crate::raft::message::Notice;
 use crate::raft::metrics;
 use crate::raft::network::Reply;
 use crate::raft::outbox::SharedOutbox;
@@ -155,16 +154,17 @@ impl Member {
         discovery.handle_reply(&self.cx, from, reply);
     }
 
-    pub fn inject_notice(&mut self, from: u64, notice: Notice) {
-        self.handle_notice(from, notice);
-    }
-
     pub fn inject_serving_peer(&mut self, peer: u64) {
         self.stop_if_outgrown(peer, true);
     }
 
-    pub fn inject_forwarded_proposal(&mut self, from: u64, term: u64, command: Command) {
+    pub fn inject_forwarded_proposal(
+        &mut self,
+        (from, call): (u64, u64),
+        term: u64,
+        proposal: (u64, Command),
+    ) {
         let proposals = &mut self.requests.proposals;
-        proposals.accept(&self.cx, from, 1, term, (7, command));
+        proposals.accept(&self.cx, from, call, term, proposal);
     }
 }

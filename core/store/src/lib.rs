@@ -1,7 +1,7 @@
 //! The lowest crate of the core: the replicated state, which is a function of the log, and its formats. It knows nothing
 //! about raft or other members.
 //!
-//! The modules form layers, listed here from lowest to highest. A layer imports only lower ones.
+//! The modules are listed here from the lowest layer to the highest.
 //!
 //! | layer | what it holds |
 //! |---|---|

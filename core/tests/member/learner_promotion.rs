@@ -99,8 +99,8 @@ impl Cluster {
         };
         while self.now < end {
             self.pass(heartbeat);
-            let leader = self.members.get_mut(&1).expect("it runs");
-            leader.inject_notice(2, notice);
+            let body = Body::Forwarded(Forwarded::Notice(notice));
+            self.handle(1, from_peer(2, PeerMessage { call: 0, body }));
         }
     }
 }

@@ -40,6 +40,7 @@ pub(crate) fn verify(arguments: &[String]) -> Outcome {
     lint_workspace()?;
     cargo_test("--no-fail-fast").run()?;
     cargo_test("--test processes").run()?;
+    cargo_test("-p metastore-checkers -p metastore-fuzz -p metastore-model").run()?;
     for part in [docs, deny, tidy] {
         part(&[])?;
     }
