@@ -39,7 +39,7 @@ impl Cluster {
 
     /// Seconds left, as the lessor says.
     fn remaining(&mut self, at: u64, token: u64, id: i64) -> Option<i64> {
-        self.ask(at, token, LeaseRequestKind::TimeToLive { id, keys: true });
+        self.ask(at, token, LeaseRequestKind::TimeToLive(id));
         match self.lease_answers.get(&token) {
             Some(Ok(LeaseResponse::TimeToLive(status))) => {
                 status.as_ref().map(|status| status.remaining_seconds)
@@ -379,11 +379,7 @@ fn a_lease_granted_and_renewed_through_a_follower_lives_as_long_as_elsewhere() {
     assert_eq!(cluster.lease_answers.get(&3).cloned(), renewed(10));
     cluster.pass(Duration::from_secs(9));
     assert_eq!(cluster.keys(follower), ["a"]);
-    cluster.ask(
-        follower,
-        4,
-        LeaseRequestKind::TimeToLive { id: 7, keys: true },
-    );
+    cluster.ask(follower, 4, LeaseRequestKind::TimeToLive(7));
     cluster.pass(Duration::from_millis(100));
     assert!(matches!(
         cluster.lease_answers.get(&4),
@@ -485,49 +481,33 @@ fn a_leader_that_nobody_followed_for_a_while_counts_on_where_it_was() {
 }
 
 #[test]
-fn responses_about_leases_with_many_keys_do_not_delay_heartbeats() {
-    let mut cluster = Cluster::new(3);
-    cluster.pass(Duration::from_secs(5));
-    let leader = cluster.leader().expect("a leader");
-    let follower = (1..=3).find(|id| *id != leader).expect("a follower");
+fn many_responses_about_leases_do_not_delay_heartbeats() {
+    let (mut cluster, leader, follower) = Cluster::led();
     cluster.grant(leader, 1, 7, 600);
-    for key in 0..2_000_u64 {
-        cluster.put_leased(leader, 1_000 + key, &format!("{key:0>200}"), 7);
-    }
     cluster.pass(Duration::from_millis(200));
-    let ask = |keys| -> Vec<LeaseRequest> {
-        let kind = LeaseRequestKind::TimeToLive { id: 7, keys };
-        let first = if keys { 10_000 } else { 20_000 };
-        (first..first + 20)
-            .map(|token| LeaseRequest { token, kind })
-            .collect()
+    let sender = cluster.members.get_mut(&leader).expect("it runs");
+    sender.config_mut().limits.message_bytes = 300 << 10;
+    let mut ask = |tokens: std::ops::Range<u64>| {
+        let kind = LeaseRequestKind::TimeToLive(7);
+        let requests = tokens.clone().map(|token| LeaseRequest { token, kind });
+        cluster.handle(follower, client::lease(requests.collect()));
+        cluster.pass(Duration::from_millis(200));
+        for token in tokens {
+            let answer = &cluster.lease_answers[&token];
+            assert!(
+                matches!(answer, Ok(LeaseResponse::TimeToLive(Some(_)))),
+                "{answer:?}"
+            );
+        }
+        std::mem::take(&mut cluster.lease_responses)
     };
-    cluster.lease_responses.clear();
-    cluster.handle(follower, client::lease(ask(true)));
-    cluster.pass(Duration::from_millis(200));
-    let messages = std::mem::take(&mut cluster.lease_responses);
-    assert!(messages.len() >= 7, "{} messages", messages.len());
-    for message in messages {
-        assert!(
-            message.encoded_size() < 2 << 20,
-            "{} bytes",
-            message.encoded_size()
-        );
-        assert!(message.is_bulk());
-    }
-    cluster.handle(follower, client::lease(ask(false)));
-    cluster.pass(Duration::from_millis(200));
-    let messages = std::mem::take(&mut cluster.lease_responses);
+    let messages = ask(100_000..116_000);
+    assert!(messages.len() >= 2, "{} messages", messages.len());
+    assert!(messages.iter().all(|it| it.encoded_size() < 600 << 10));
+    assert!(messages[0].is_bulk());
+    let messages = ask(10..30);
     assert_eq!(messages.len(), 1);
     assert!(!messages[0].is_bulk() && messages[0].encoded_size() < 2_000);
-    for (token, keys) in [(10_000, 2_000), (20_000, 0)] {
-        match cluster.lease_answers.get(&token) {
-            Some(Ok(LeaseResponse::TimeToLive(Some(status)))) => {
-                assert_eq!(status.keys.iter().count(), keys);
-            }
-            other => panic!("a request was answered {other:?}"),
-        }
-    }
 }
 
 /// A cut-over relies on it.

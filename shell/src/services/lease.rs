@@ -83,17 +83,17 @@ impl LeaseService {
     }
 
     async fn time_to_live(&self, id: i64) -> Result<Option<lease::LeaseStatus>, Status> {
-        match self
-            .ask_lessor(LeaseRequestKind::TimeToLive { id, keys: false })
-            .await?
-        {
+        match self.ask_lessor(LeaseRequestKind::TimeToLive(id)).await? {
             LeaseResponse::TimeToLive(status) => Ok(status),
             _ => Err(status::unexpected_response("a time-to-live request")),
         }
     }
 
     /// Only the time comes from the leader. A copy of its keys might not fit into a follower's memory.
-    async fn time_to_live_with_keys(&self, id: i64) -> Result<Option<lease::LeaseStatus>, Status> {
+    async fn time_to_live_with_keys(
+        &self,
+        id: i64,
+    ) -> Result<Option<(lease::LeaseStatus, Keys)>, Status> {
         let known = self.local_lease(id).await?.unwrap_or_default();
         let mut granted_index = known.granted_index;
         self.reserve_for_keys(known.keys).await?;
@@ -102,10 +102,7 @@ impl LeaseService {
             match self.local_lease(id).await? {
                 None => break,
                 Some(it) if it.granted_index == granted_index => {
-                    return Ok(Some(lease::LeaseStatus {
-                        keys: it.keys,
-                        ..status
-                    }));
+                    return Ok(Some((status, it.keys)));
                 }
                 // The time may be that of an earlier lease with the same id.
                 Some(it) => granted_index = it.granted_index,
@@ -216,7 +213,7 @@ impl Lease for LeaseService {
         self.request.authorize(Access::AnyUser).await?;
         let status = match keys {
             true => self.time_to_live_with_keys(id).await?,
-            false => self.time_to_live(id).await?,
+            false => self.time_to_live(id).await?.zip(Some(Keys::default())),
         };
         let mut response = LeaseTimeToLiveResponse {
             header: Some(self.request.context.current_header()),
@@ -224,22 +221,20 @@ impl Lease for LeaseService {
             ttl: -1,
             ..LeaseTimeToLiveResponse::default()
         };
-        let Some(status) = status else {
+        let Some((status, keys)) = status else {
             return Ok(Response::new(response));
         };
         (response.ttl, response.granted_ttl) = (status.remaining_seconds, status.ttl_seconds);
-        if status.keys.is_empty() {
+        if keys.is_empty() {
             return Ok(Response::new(response));
         }
-        self.request
-            .authorize(Access::ReadKeys(&status.keys))
-            .await?;
-        let keys = status.keys.clone();
-        let measure = move |_: &_, work: &mut Work| encoded_bytes(&keys, work);
+        self.request.authorize(Access::ReadKeys(&keys)).await?;
+        let measured = keys.clone();
+        let measure = move |_: &_, work: &mut Work| encoded_bytes(&measured, work);
         let bytes = response.encoded_len() + blocking_read::run(&self.request, measure).await?;
         self.request.call.release_read_permit();
         let first = [&reply::prefix(bytes)?[..], &response.encode_to_vec()].concat();
-        let pieces = || std::iter::once(first.clone()).chain(key_pieces(status.keys.clone()));
+        let pieces = || std::iter::once(first.clone()).chain(key_pieces(keys.clone()));
         let outline = reply::outline(&self.request.call, pieces);
         let (context, parts) = (
             &self.request.context,

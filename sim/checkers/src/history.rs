@@ -136,7 +136,7 @@ impl fmt::Display for Ending {
             (Ending::TimeToLive(None), _) => f.write_str("there is none"),
             (Ending::TimeToLive(Some(status)), _) => {
                 let (left, ttl) = (status.remaining_seconds, status.ttl_seconds);
-                write!(f, "{left}s of {ttl}s are left, {} keys", status.keys.len())
+                write!(f, "{left}s of {ttl}s are left")
             }
             (Ending::Leases { ids, .. }, _) => write!(f, "leases {ids:?}"),
             (Ending::Changed(members) | Ending::Listed(members), _) => {

@@ -15,7 +15,6 @@ use metastore_core::api::response::CommandResponse;
 use super::Failure;
 use super::revision_history::RevisionHistory;
 use crate::history::{Ending, Moment, Record};
-use crate::linearizability::Floors;
 use crate::model::{KeyChange, Keys, Op};
 
 mod grants;
@@ -71,7 +70,6 @@ pub fn check(
             }
         }
     }
-    let floors = Floors::of(history, revision_history.base());
     for record in history {
         let Some((ended, ending)) = &record.ended else {
             continue;
@@ -81,16 +79,8 @@ pub fn check(
         }
         check_alive(&histories, record, ending)?;
         match (&record.op, ending) {
-            (Op::TimeToLive { id, keys }, Ending::TimeToLive(Some(status))) => {
-                let floor = floors.at(record.begun);
+            (Op::TimeToLive { .. }, Ending::TimeToLive(Some(status))) => {
                 check_remaining(&histories, record, (*ended, status), rate_ppm)?;
-                check_keys(
-                    revision_history,
-                    (*id, *keys),
-                    record,
-                    (*ended, status),
-                    floor,
-                )?;
             }
             (Op::Leases, Ending::Leases { ids, shown }) => {
                 check_list(&histories, record, *ended, ids, *shown)?;
@@ -245,7 +235,7 @@ fn check_alive(
         (Op::Renew { id }, Ending::Renewed { ttl_seconds }) if *ttl_seconds != 0 => {
             (*id, Some(*ttl_seconds))
         }
-        (Op::TimeToLive { id, .. }, Ending::TimeToLive(Some(status))) => {
+        (Op::TimeToLive { id }, Ending::TimeToLive(Some(status))) => {
             (*id, Some(status.ttl_seconds))
         }
         (Op::Grant { id, .. }, Ending::Refused(RequestError::Lease(LeaseError::Exists))) => {
@@ -286,7 +276,7 @@ fn check_remaining(
     (ended, status): (Moment, &LeaseStatus),
     rate_ppm: u64,
 ) -> Result<(), Failure> {
-    let Op::TimeToLive { id, .. } = record.op else {
+    let Op::TimeToLive { id } = record.op else {
         return Ok(());
     };
     let left = status.remaining_seconds;
@@ -311,36 +301,6 @@ fn check_remaining(
             format!("{:.3}s must be left: {record}", known.as_secs_f64()),
         )),
     }
-}
-
-/// The keys of a lease are those of some revision between request and response.
-fn check_keys(
-    revision_history: &RevisionHistory,
-    (id, asked_for): (i64, bool),
-    record: &Record,
-    (ended, status): (Moment, &LeaseStatus),
-    floor: i64,
-) -> Result<(), Failure> {
-    if !asked_for {
-        return match status.keys.is_empty() {
-            true => Ok(()),
-            false => Err(wrong(id, format!("its keys were not requested: {record}"))),
-        };
-    }
-    let shown = |revision: &i64| {
-        let at = revision_history.revision(*revision).map(|it| it.shown_at);
-        *revision == floor || at.is_some_and(|at| at <= ended.time)
-    };
-    for revision in (floor..=revision_history.last()).take_while(shown) {
-        let keys = revision_history.keys(revision).unwrap_or_default();
-        let hanging = keys.iter().filter(|(_, kv)| kv.lease == id);
-        if status.keys.iter().eq(hanging.map(|(key, _)| &**key)) {
-            return Ok(());
-        }
-    }
-    let details =
-        format!("these were its keys at no revision from {floor} on: {status:?}, {record}");
-    Err(wrong(id, details))
 }
 
 /// A list has every lease that certainly lives and was granted before the member's revision, and none that had ended by

@@ -153,8 +153,6 @@ pub enum Op {
     TimeToLive {
         /// Its id.
         id: i64,
-        /// Whether its keys are requested, too.
-        keys: bool,
     },
     /// Lists the leases that the member knows.
     Leases,

@@ -189,7 +189,6 @@ pub(crate) async fn query(mut client: Client) {
             _ if ids.is_empty() => Op::Leases,
             _ => Op::TimeToLive {
                 id: ids[client.rng.index(ids.len())],
-                keys: client.rng.permille(700),
             },
         };
         client.perform(op).await;

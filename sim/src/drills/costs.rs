@@ -122,7 +122,7 @@ fn sent(cluster: &Cluster) -> BTreeMap<Route, u64> {
 /// Each member gets an answer from the leader at the first attempt.
 async fn all_serve_leases(cluster: &Rc<Cluster>, id: i64) -> Result<(), Failure> {
     for member in members(cluster) {
-        for op in [Op::Renew { id }, Op::TimeToLive { id, keys: false }] {
+        for op in [Op::Renew { id }, Op::TimeToLive { id }] {
             let began = now();
             let ending = ask(Rc::clone(cluster), member, op).await;
             check_served(member, &ending, now() - began)?;
@@ -152,7 +152,7 @@ async fn leases_are_served_after_quorum_loss(
         cluster.network.borrow_mut().cut((*from, leader));
     }
     await_leader(cluster, leader, None).await;
-    let op = Op::TimeToLive { id, keys: false };
+    let op = Op::TimeToLive { id };
     let request = spawn_local(ask(Rc::clone(cluster), member, op));
     sleep(MESSAGE_MAX).await;
     for from in &cut_off {

@@ -147,14 +147,8 @@ fn explains(model: &Model, kind: LeaseRequestKind, response: &LeaseResponse) -> 
         (LeaseRequestKind::Renew(id), LeaseResponse::Renewed { ttl_seconds }) => {
             *ttl_seconds == 0 || has_ttl(id, *ttl_seconds)
         }
-        (LeaseRequestKind::TimeToLive { id, keys }, LeaseResponse::TimeToLive(status)) => {
-            status.as_ref().is_none_or(|it| {
-                has_ttl(id, it.ttl_seconds)
-                    && it
-                        .keys
-                        .iter()
-                        .eq(model.kv.keys_of(id).into_iter().filter(|_| keys))
-            })
+        (LeaseRequestKind::TimeToLive(id), LeaseResponse::TimeToLive(status)) => {
+            status.as_ref().is_none_or(|it| has_ttl(id, it.ttl_seconds))
         }
         (LeaseRequestKind::List, LeaseResponse::List(ids)) => {
             ids.len() == model.leases.len() && model.leases.keys().all(|id| ids.contains(id))

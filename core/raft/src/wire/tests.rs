@@ -189,13 +189,10 @@ fn forwarded_message(forwarded: Forwarded) -> PeerMessage {
 }
 
 fn lease_response() -> impl Strategy<Value = LeaseResponse> {
-    let keys = prop::collection::btree_set(bytes(), 0..4);
-    let status =
-        (any::<i64>(), any::<i64>(), keys).prop_map(|(ttl, remaining, keys)| LeaseStatus {
-            ttl_seconds: ttl,
-            remaining_seconds: remaining,
-            keys: keys.iter().map(Vec::as_slice).collect(),
-        });
+    let status = any::<(i64, i64)>().prop_map(|(ttl_seconds, remaining_seconds)| LeaseStatus {
+        ttl_seconds,
+        remaining_seconds,
+    });
     prop_oneof![
         any::<i64>().prop_map(|ttl_seconds| LeaseResponse::Renewed { ttl_seconds }),
         prop::option::of(status).prop_map(LeaseResponse::TimeToLive),
@@ -224,7 +221,7 @@ fn forwarded() -> impl Strategy<Value = PeerMessage> {
     );
     let kind = prop_oneof![
         any::<i64>().prop_map(LeaseRequestKind::Renew),
-        any::<(i64, bool)>().prop_map(|(id, keys)| LeaseRequestKind::TimeToLive { id, keys }),
+        any::<i64>().prop_map(LeaseRequestKind::TimeToLive),
         Just(LeaseRequestKind::List),
     ];
     let query = (any::<u64>(), kind).prop_map(|(token, kind)| LeaseRequest { token, kind });

@@ -14,7 +14,6 @@ use metastore_proto::etcdserverpb::AlarmType;
 use super::lessor::{Lessor, LessorProposal, Renewal};
 use crate::api::command::Request;
 use crate::api::error::RequestError;
-use crate::api::key::Keys;
 use crate::api::lease::{LeaseRequest, LeaseRequestKind, LeaseResponse, LeaseStatus};
 use crate::api::response::ClientResponse;
 use crate::config::MemberConfig;
@@ -369,8 +368,8 @@ impl LeaseRequests {
                 };
                 return self.lessor.renew(renewal, cx.now);
             }
-            LeaseRequestKind::TimeToLive { id, keys } => {
-                LeaseResponse::TimeToLive(self.lease_status(cx, id, keys))
+            LeaseRequestKind::TimeToLive(id) => {
+                LeaseResponse::TimeToLive(self.lease_status(cx, id))
             }
         };
         cx.respond_to_lease_request(client, Ok(response));
@@ -385,16 +384,12 @@ impl LeaseRequests {
         leases.iter().map(|(id, _)| id).collect()
     }
 
-    fn lease_status(&self, cx: &Context, id: i64, keys: bool) -> Option<LeaseStatus> {
+    fn lease_status(&self, cx: &Context, id: i64) -> Option<LeaseStatus> {
         let state_machine = cx.state_machine.borrow();
         let lease = state_machine.state.kv().leases().get(id)?;
         Some(LeaseStatus {
             ttl_seconds: lease.ttl_seconds,
             remaining_seconds: self.lessor.remaining_seconds(id, cx.now)?,
-            keys: match keys {
-                true => lease.keys.clone(),
-                false => Keys::default(),
-            },
         })
     }
 

@@ -5,7 +5,6 @@ use std::fmt;
 use std::sync::Arc;
 
 use im::OrdSet;
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 /// A key. Clones share its bytes.
 ///
@@ -132,19 +131,6 @@ impl Keys {
     /// Whether `key` is attached to the lease.
     pub fn contains(&self, key: &[u8]) -> bool {
         self.0.contains(key)
-    }
-}
-
-impl Serialize for Keys {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.collect_seq(self.iter())
-    }
-}
-
-impl<'de> Deserialize<'de> for Keys {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let keys = Vec::<Vec<u8>>::deserialize(deserializer)?;
-        Ok(keys.iter().map(Vec::as_slice).collect())
     }
 }
 

@@ -3,7 +3,6 @@
 //! A lease id can be revoked and granted again. Entries that the leader proposes about an existing lease therefore
 //! identify it by both its id and the index of the entry that granted it.
 
-use crate::api::key::Keys;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
@@ -80,13 +79,8 @@ pub struct LeaseRequest {
 pub enum LeaseRequestKind {
     /// Renews the lease to its full TTL.
     Renew(i64),
-    /// Reads the remaining time.
-    TimeToLive {
-        /// The lease id.
-        id: i64,
-        /// Whether to return its keys. A server reads them from its own state instead, which needs no copy.
-        keys: bool,
-    },
+    /// Reads the remaining time. A server reads the keys from its own state, which needs no copy.
+    TimeToLive(i64),
     /// Lists all leases that this member knows.
     List,
 }
@@ -110,10 +104,7 @@ impl LeaseResponse {
     pub fn encoded_size(&self) -> usize {
         match self {
             Self::Renewed { .. } | Self::TimeToLive(None) => 16,
-            Self::TimeToLive(Some(status)) => {
-                let keys = status.keys.iter().map(|key| key.len() + 4);
-                32 + keys.sum::<usize>()
-            }
+            Self::TimeToLive(Some(_)) => 32,
             Self::List(ids) => 16 + 10 * ids.len(),
         }
     }
@@ -126,8 +117,6 @@ pub struct LeaseStatus {
     pub ttl_seconds: i64,
     /// The remaining time, rounded down.
     pub remaining_seconds: i64,
-    /// The attached keys, if requested.
-    pub keys: Keys,
 }
 
 /// The id of the lease that this request may create or remove.

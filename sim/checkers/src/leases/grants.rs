@@ -221,7 +221,7 @@ fn add_grant_or_end<'a>(
 
 /// Records how long a response guarantees that its lease lives, if the response can refer to only one grant.
 fn add_lifetime(histories: &mut BTreeMap<i64, LeaseHistory<'_>>, record: &Record, rate_ppm: u64) {
-    let (Op::Renew { id } | Op::TimeToLive { id, .. }, Some((heard, ending))) =
+    let (Op::Renew { id } | Op::TimeToLive { id }, Some((heard, ending))) =
         (&record.op, &record.ended)
     else {
         return;
@@ -308,7 +308,7 @@ fn gone_by_response(record: &Record) -> Option<(i64, Gone)> {
 pub(super) fn reported_gone(op: &Op, ending: &Ending) -> Option<i64> {
     match (op, ending) {
         (Op::Renew { id }, Ending::Renewed { ttl_seconds: 0 })
-        | (Op::TimeToLive { id, .. }, Ending::TimeToLive(None))
+        | (Op::TimeToLive { id }, Ending::TimeToLive(None))
         | (Op::Revoke { id }, Ending::Refused(RequestError::Lease(LeaseError::NotFound))) => {
             Some(*id)
         }

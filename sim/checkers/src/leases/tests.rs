@@ -3,9 +3,7 @@
 use std::rc::Rc;
 
 use metastore_core::api::error::KvError;
-use metastore_proto::etcdserverpb::{
-    LeaseGrantResponse, LeaseRevokeResponse, PutResponse, ResponseHeader,
-};
+use metastore_proto::etcdserverpb::{LeaseGrantResponse, LeaseRevokeResponse, ResponseHeader};
 use metastore_proto::mvccpb::KeyValue;
 
 use super::*;
@@ -225,11 +223,10 @@ fn a_response_has_the_granted_ttl() {
 }
 
 /// A response with the status of lease 7.
-fn stands(ttl_seconds: i64, remaining_seconds: i64, keys: &[&[u8]]) -> Ending {
+fn stands(ttl_seconds: i64, remaining_seconds: i64) -> Ending {
     Ending::TimeToLive(Some(LeaseStatus {
         ttl_seconds,
         remaining_seconds,
-        keys: keys.iter().copied().collect(),
     }))
 }
 
@@ -256,44 +253,22 @@ fn two_keys() -> RevisionHistory {
 
 #[test]
 fn the_status_of_a_lease_is_compared_with_the_history() {
-    let ask = |keys| Op::TimeToLive { id: 7, keys };
-    let after = |begun, ended, keys, ending| {
+    let after = |begun, ended, ending| {
         let mut history = granted_and_renewed();
-        history.push(record(ask(keys), begun, ended, ending));
+        history.push(record(Op::TimeToLive { id: 7 }, begun, ended, ending));
         let checked = check(&history, &two_keys(), &[], 0);
         checked.map_err(|failure| failure.checker)
     };
     // Renewed in second 8, so it lives until second 18.
-    assert_eq!(after(10, 11, false, stands(10, 9, &[])), Ok(()));
-    assert_eq!(after(10, 11, false, stands(9, 9, &[])), Err("leases"));
-    assert_eq!(after(10, 11, false, stands(10, 11, &[])), Ok(()));
-    assert_eq!(after(10, 11, false, stands(10, 12, &[])), Err("leases"));
-    assert_eq!(after(10, 11, false, stands(10, -1, &[])), Err("leases"));
-    assert_eq!(after(10, 11, false, stands(10, 7, &[])), Ok(()));
-    assert_eq!(after(10, 11, false, stands(10, 6, &[])), Err("leases"));
-    assert_eq!(after(10, 11, false, stands(10, 9, &[b"a"])), Err("leases"));
-    assert_eq!(
-        after(10, 11, false, Ending::TimeToLive(None)),
-        Err("leases")
-    );
-    assert_eq!(after(10, 18, false, Ending::TimeToLive(None)), Ok(()));
-    assert_eq!(after(10, 11, true, stands(10, 9, &[b"a", b"b"])), Ok(()));
-    // At revision 2 only the first key was there, though no client may have seen that revision.
-    assert_eq!(after(10, 11, true, stands(10, 9, &[b"a"])), Ok(()));
-    assert_eq!(after(10, 11, true, stands(10, 9, &[b"b"])), Err("leases"));
-    let mut history = granted_and_renewed();
-    history.push(record(ask(true), 2, 2, stands(10, 10, &[b"a", b"b"])));
-    let checked = check(&history, &two_keys(), &[], 0);
-    assert!(checked.is_err(), "nobody had shown revision 3 by then");
-    history[2] = record(ask(true), 10, 11, stands(10, 9, &[b"a"]));
-    let wrote = Ending::Wrote(CommandResponse::Put(PutResponse {
-        header: header(3),
-        ..PutResponse::default()
-    }));
-    let put = Op::put(b"b".to_vec(), b"v".to_vec());
-    history.insert(1, record(put, 3, 4, wrote));
-    let checked = check(&history, &two_keys(), &[], 0);
-    assert!(checked.is_err(), "revision 3 was known when it was asked");
+    assert_eq!(after(10, 11, stands(10, 9)), Ok(()));
+    assert_eq!(after(10, 11, stands(9, 9)), Err("leases"));
+    assert_eq!(after(10, 11, stands(10, 11)), Ok(()));
+    assert_eq!(after(10, 11, stands(10, 12)), Err("leases"));
+    assert_eq!(after(10, 11, stands(10, -1)), Err("leases"));
+    assert_eq!(after(10, 11, stands(10, 7)), Ok(()));
+    assert_eq!(after(10, 11, stands(10, 6)), Err("leases"));
+    assert_eq!(after(10, 11, Ending::TimeToLive(None)), Err("leases"));
+    assert_eq!(after(10, 18, Ending::TimeToLive(None)), Ok(()));
 }
 
 #[test]

@@ -31,10 +31,7 @@ impl Op {
             Op::Grant { id, ttl_seconds } => write!(f, "grant lease {id} for {ttl_seconds}s"),
             Op::Revoke { id } => write!(f, "revoke lease {id}"),
             Op::Renew { id } => write!(f, "renew lease {id}"),
-            Op::TimeToLive { id, keys } => {
-                let what = if *keys { " with its keys" } else { "" };
-                write!(f, "query lease {id}{what}")
-            }
+            Op::TimeToLive { id } => write!(f, "query lease {id}"),
             Op::Leases => f.write_str("list the leases"),
             _ => Ok(()),
         }

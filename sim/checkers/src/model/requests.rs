@@ -97,10 +97,7 @@ impl Op {
     pub fn lease_query(&self) -> Option<LeaseRequestKind> {
         match self {
             Op::Renew { id } => Some(LeaseRequestKind::Renew(*id)),
-            Op::TimeToLive { id, keys } => Some(LeaseRequestKind::TimeToLive {
-                id: *id,
-                keys: *keys,
-            }),
+            Op::TimeToLive { id } => Some(LeaseRequestKind::TimeToLive(*id)),
             Op::Leases => Some(LeaseRequestKind::List),
             _ => None,
         }

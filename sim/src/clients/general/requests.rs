@@ -330,10 +330,10 @@ impl Draw<'_> {
     }
 
     pub(super) fn lease_query(&mut self) -> LeaseRequestKind {
-        let (id, keys) = (self.lease(), self.odds(700));
+        let id = self.lease();
         self.pick(&[
             LeaseRequestKind::Renew(id),
-            LeaseRequestKind::TimeToLive { id, keys },
+            LeaseRequestKind::TimeToLive(id),
             LeaseRequestKind::List,
         ])
     }

@@ -140,16 +140,7 @@ pub(super) async fn count_down_leases(cluster: &Rc<Cluster>) -> Result<(), Strin
         2991..=2993
     };
     let next = leader(cluster)?;
-    match served(
-        cluster,
-        next,
-        Lease(LeaseRequestKind::TimeToLive {
-            id: idle,
-            keys: false,
-        }),
-    )
-    .await?
-    {
+    match served(cluster, next, Lease(LeaseRequestKind::TimeToLive(idle))).await? {
         ClientResponse::Lease(LeaseResponse::TimeToLive(Some(status))) => within(
             &format!("the remaining time of lease {idle} on m{next}"),
             status.remaining_seconds,
