@@ -145,8 +145,11 @@ pub enum DataDirError {
     /// A release before 0.4 created it.
     #[error(
         "data directory {path}: a release before 0.4 wrote it, and this release cannot open it; nothing was changed. To move \
-         the data, start the old release on it and run `metastore snapshot save FILE`. Then stop all members, move their data \
-         directories and any --wal-dir aside, and run `metastore snapshot restore FILE` with this release for each member"
+         the data, run the old release on all members, stop the clients that write, and run `metastore snapshot save FILE` against \
+         a member that passes `etcdctl endpoint health`; any other may lack writes. Then stop all members, and move their data \
+         directories and any --wal-dir aside. With this release, run `metastore snapshot restore FILE` for each member, with its \
+         --name, --data-dir and --initial-advertise-peer-urls, and the same --initial-cluster and new --initial-cluster-token. \
+         See docs/operating/upgrades.md"
     )]
     OldRelease {
         /// The path.

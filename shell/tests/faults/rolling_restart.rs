@@ -1,7 +1,7 @@
 //! Restarts the members one at a time while clients write. Every write must succeed by its second attempt.
 //!
-//! If `METASTORE_TEST_PREVIOUS` names the binary of an earlier release, the members start on that release, so the
-//! restart is an upgrade.
+//! If `METASTORE_TEST_PREVIOUS` names the binary of an earlier release, from 0.4 on, the members start on that release,
+//! so the restart is an upgrade.
 
 use std::cell::Cell;
 use std::time::{Duration, Instant};

@@ -73,7 +73,7 @@ const fn verb(
 const VERBS: &[Verb] = &[
     verb("check", "", "check formatting, run clippy and the core's tests", verbs::check),
     verb("fix", "", "format the code and apply clippy's fixes; no other verb edits source files", verbs::fix),
-    verb("verify", "", "check formatting, and run clippy, `cargo test`, the other process tests, docs, deny and tidy", verbs::verify),
+    verb("verify", "", "check formatting, and run clippy, `cargo test`, the suite `processes`, the tests of the checkers, docs, deny and tidy", verbs::verify),
     verb("nightly", "[part…]", "run the long simulator, real-process and fuzz tests, and etcd's own; an interrupted run goes on (hours)", nightly::nightly),
     verb("robustness", "[--runs N] [--seed N] | --quick | --mutants", "let etcd's robustness validators judge real clusters under faults (minutes)", faults::robustness),
     verb("power-loss", "[--runs N] [--seed N] | --quick", "run members on a file system that loses what was not synced; needs root (minutes)", faults::power_loss),

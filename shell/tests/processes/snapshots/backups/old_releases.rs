@@ -27,7 +27,7 @@ async fn listing(folder: &Folder) -> String {
 
 #[tokio::test]
 async fn an_old_data_directory_is_refused_unchanged_by_members_and_commands() {
-    const ADVICE: &str = "start the old release on it and run `metastore snapshot save FILE`";
+    const ADVICE: &str = "run the old release on all members, stop the clients that write";
     for release in RELEASES {
         let folder = files_of(release).await;
         let before = listing(&folder).await;
