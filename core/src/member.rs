@@ -32,6 +32,7 @@ use crate::state::checkpoint::BadMetadata;
 use crate::state::published::Published;
 
 mod cluster;
+mod condition;
 mod context;
 mod input;
 mod input_batch;
@@ -209,6 +210,7 @@ impl Member {
             Input::MemoryPressure(pressure) => self.storage.eviction.pressure = pressure,
             Input::LogRoom(bytes) => self.storage.log_compaction.set_room(bytes),
             Input::BrokenFile => self.storage.checkpoints.handle_broken_file(),
+            Input::Cancelled(token) => self.requests.proposals.handle_cancellation(token),
             Input::LockCallEnded { call, end } => self.requests.lock_keys.handle_end(cx, call, end),
         }
         self.step();
@@ -265,7 +267,8 @@ impl Member {
         }
         for _ in 0..ROUNDS_MAX {
             self.run_raft();
-            if !self.poll_protocols() {
+            let has_work = self.poll_protocols();
+            if !self.poll_condition() && !has_work {
                 break;
             }
         }
@@ -443,7 +446,7 @@ impl Member {
         let is_busy = is_raft_leader
             || self.is_stopped
             || self.storage.wal_stall.has_unsynced_vote()
-            || self.cluster.drop_out.has_lost_files();
+            || !self.condition().may_vote();
         has_work |= self.cluster.election_timer.poll(
             &self.cx,
             !is_busy && self.cluster.corruption_check.may_campaign(&self.cx),
@@ -459,8 +462,9 @@ impl Member {
 
     /// Proposes this member's attributes, and the result of its copy check.
     fn poll_own_facts(&mut self) {
+        let condition = self.condition();
         let (cx, check) = (&mut self.cx, &self.cluster.corruption_check);
-        let is_mute = check.is_corrupt() || self.cluster.drop_out.refuses_clients();
+        let is_mute = condition.is_corrupt() || condition.has_dropped_out;
         let attributes =
             self.cluster
                 .attributes
@@ -477,15 +481,13 @@ impl Member {
         }
     }
 
-    /// Whether requests can go on at once, or clients have yet to see that this member is corrupt.
+    /// Whether requests can go on at once.
     fn has_ready_requests(&self) -> bool {
         let proposals = self.requests.proposals.send_at(&self.cx).into_iter();
         let next = proposals
             .chain(self.requests.read_index.deadline(&self.cx))
             .min();
-        let is_corrupt = self.cluster.corruption_check.is_confirmed();
-        let is_unpublished = is_corrupt && self.cx.published.rejection.is_none();
-        is_unpublished || next.is_some_and(|at| at <= self.cx.now)
+        next.is_some_and(|at| at <= self.cx.now)
     }
 
     fn poll_lease_requests(&mut self) -> bool {

@@ -76,9 +76,17 @@ impl AccessLog {
             after: config.warning_unary_request_duration,
             records: Mutex::default(),
         };
-        let files = config.access_log.as_ref();
+        let start = |files| {
+            let started = background::within(background::START_TIMEOUT, move || {
+                Files::start(&files, member_id)
+            });
+            started.or_else(|| {
+                tracing::error!("the directory of --access-log does not respond; recording nothing until the next start");
+                None
+            })
+        };
         Ok(Self {
-            files: files.map(|it| Files::start(it, member_id)).transpose()?,
+            files: config.access_log.clone().and_then(start).transpose()?,
             slow: (config.console != Console::Off).then(|| Arc::new(slow)),
         })
     }

@@ -31,6 +31,7 @@ use metastore_core::api::response::CommandResponse;
 use metastore_core::member::admission::Operation;
 use tonic::Status;
 
+pub(crate) use self::availability::pass_on;
 pub(crate) use self::context::{Context, HeaderIds, RequestLimits};
 pub(crate) use self::request::{AdmittedRequest, LINEARIZABLE};
 pub(crate) use self::write_permit::txn_of;
@@ -77,7 +78,7 @@ pub(crate) async fn admit(
     // 1. Does this member serve the method in its present state?
     let has_auth = {
         let published = context.published();
-        availability::check(context, &published, method, headers)?;
+        availability::check(context, &published, (call, method), headers)?;
         published.auth.is_enabled()
     };
     let mut request = AdmittedRequest {

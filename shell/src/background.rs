@@ -1,6 +1,8 @@
-//! Starts low-priority threads, which yield the CPU to the threads that serve clients.
+//! Starts low-priority threads, which yield the CPU to the threads that serve clients, and threads for work
+//! that may hang.
 
 use std::io;
+use std::time::Duration;
 
 use crate::sync::thread::{self, JoinHandle};
 
@@ -22,6 +24,23 @@ pub(crate) fn spawn<T: Send + 'static>(
         }
         work()
     })
+}
+
+/// How long a start waits for something that the member can do without.
+pub(crate) const START_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How long an exit waits for a log.
+pub(crate) const EXIT_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Does work that may hang on a thread of its own. Returns `None` if it has not ended in time; it then goes on.
+pub(crate) fn within<T: Send + 'static>(
+    time: Duration,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Option<T> {
+    let (sender, result) = std::sync::mpsc::channel();
+    let thread = std::thread::Builder::new().name("optional".into());
+    thread.spawn(move || drop(sender.send(work()))).ok()?;
+    result.recv_timeout(time).ok()
 }
 
 #[cfg(all(test, target_os = "linux"))]

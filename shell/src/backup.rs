@@ -14,12 +14,10 @@ mod s3;
 use std::hash::{BuildHasher, RandomState};
 use std::io;
 use std::path::{Path, PathBuf};
-use std::pin::pin;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow, ensure};
 use chrono::Utc;
-use futures_util::future::{Either, select};
 use metastore_core::api::auth::Caller;
 use metastore_core::api::command::Command;
 use metastore_core::api::history::Stamp;
@@ -29,6 +27,7 @@ use metastore_core::mvcc::View;
 use metastore_core::state::StateView;
 use metastore_disk::data_dir::MemberIdentity;
 use tokio::runtime::Handle;
+use tokio::task::spawn_blocking;
 
 use self::bookmark::BookmarkFile;
 use self::encoding::Encoder;
@@ -36,7 +35,6 @@ use self::keys::Keys;
 use self::location::Location;
 use self::marker::Marker;
 use crate::config::{BackupConfig, Config};
-use crate::member::driver::Readiness;
 use crate::member::handle::MemberHandle;
 use crate::memory::pressure;
 use crate::snapshot::stream::{self, Selection};
@@ -56,14 +54,26 @@ const PAUSE_MAX: Duration = Duration::from_secs(60);
 /// The most views that wait in [`Backups::compactions`].
 const COMPACTIONS_MAX: usize = 16;
 
-/// Receives a message once the member has applied everything that was committed before it started. `None` if that has
-/// already happened.
-pub(crate) type PendingReadiness = Option<Receiver<Readiness>>;
+/// A directory hangs if one operation on it takes this long.
+const HANG_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Reads the files of the keys.
 pub(crate) fn load_keys(config: &BackupConfig) -> Result<Keys> {
     let (recipients, hmac) = (&config.recipients_file, &config.hmac_key_file);
     Keys::load(recipients.as_deref(), hmac.as_deref(), "--backup-")
+}
+
+/// Resolves when one operation has occupied the runtime's only blocking thread for too long.
+async fn hangs() {
+    loop {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        if tokio::time::timeout(HANG_TIMEOUT, spawn_blocking(|| ()))
+            .await
+            .is_err()
+        {
+            return;
+        }
+    }
 }
 
 pub(crate) struct Backups {
@@ -83,7 +93,6 @@ pub(crate) struct Backups {
     cluster_id: u64,
     member_id: u64,
     started: Instant,
-    unready: PendingReadiness,
     /// The first view of each compaction. It still has the revisions that the next file of changes may need.
     compactions: Receiver<View>,
     /// Those that have been taken from `compactions` during a pause.
@@ -137,7 +146,6 @@ impl Backups {
             cluster_id,
             member_id,
             started: Instant::now(),
-            unready: None,
             compactions,
             views: Vec::new(),
             compaction_sender: config.changes_interval.map(|_| sender),
@@ -145,14 +153,11 @@ impl Backups {
     }
 
     /// Starts the backup thread, which runs until the process exits. `requests` is the runtime of a connection thread.
-    pub(crate) fn spawn(
-        mut self,
-        member: MemberHandle,
-        requests: Handle,
-        unready: PendingReadiness,
-    ) -> io::Result<()> {
-        self.unready = unready;
+    pub(crate) fn spawn(self, member: MemberHandle, requests: Handle) -> io::Result<()> {
+        // Files are handled on one other thread, so that this one can drop its views if they hang. An operation that was
+        // abandoned thus also ends before the next begins.
         let runtime = tokio::runtime::Builder::new_current_thread()
+            .max_blocking_threads(1)
             .enable_all()
             .build()?;
         background::spawn("backup", move || {
@@ -165,11 +170,10 @@ impl Backups {
         let mut retry_pause = RETRY_PAUSE;
         loop {
             let needed = member.needs_memory_of(&member.published().view);
-            let written = match select(pin!(self.write_due(member, requests)), pin!(needed)).await {
-                Either::Left((written, _)) => written,
-                Either::Right(_) => {
-                    Err(anyhow!("the member needed the memory that the backup held"))
-                }
+            let written = tokio::select! {
+                written = self.write_due(member, requests) => written,
+                () = needed => Err(anyhow!("the member needed the memory that the backup held")),
+                () = hangs() => Err(anyhow!("the directory has not responded for {HANG_TIMEOUT:?}")),
             };
             let pause = match written {
                 Ok(pause) => {
@@ -189,7 +193,27 @@ impl Backups {
                 }
             };
             self.report();
+            if !self.is_listed {
+                self.wait_for_directory().await;
+            }
             self.pause(member, pause.min(PAUSE_MAX)).await;
+        }
+    }
+
+    /// Waits for an operation that was abandoned, and holds no view meanwhile.
+    async fn wait_for_directory(&mut self) {
+        let (mut idle, mut counted) = (spawn_blocking(|| ()), Instant::now());
+        while tokio::time::timeout(pressure::INTERVAL, &mut idle)
+            .await
+            .is_err()
+        {
+            self.views.clear();
+            self.compactions.try_iter().for_each(drop);
+            // The status and the alert look only at recent failures.
+            if counted.elapsed() >= RETRY_PAUSE_MAX {
+                metrics::BACKUP_FAILURES.inc();
+                counted = Instant::now();
+            }
         }
     }
 
@@ -281,18 +305,15 @@ impl Backups {
 
     /// A stale state must neither count as a backup nor replace one.
     async fn current_state(&mut self, member: &MemberHandle) -> Result<StateView> {
-        self.unready.take_if(|it| it.try_iter().next().is_some());
+        let is_current = !member.published().condition.is_catching_up;
         let state = member.state_view().await?;
         let published = member.published();
         ensure!(
             published.leader.is_some() && state.members.contains_key(&self.member_id),
             "this member has no leader"
         );
-        ensure!(
-            self.unready.is_none(),
-            "this member has not caught up with its cluster"
-        );
-        match &published.rejection {
+        ensure!(is_current, "this member has not caught up with its cluster");
+        match &published.condition.rejection() {
             Some(error) => Err(error.clone().into()),
             None => Ok(state),
         }
@@ -300,7 +321,7 @@ impl Backups {
 
     async fn read_folder(&mut self) -> Result<()> {
         if let Some(folder) = self.folder() {
-            self.location.prepare(&folder)?;
+            self.location.prepare(&folder).await?;
             let objects = self.location.list(&folder).await?;
             self.writer.observe(&objects, self.clocks());
         }

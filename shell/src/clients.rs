@@ -1,16 +1,18 @@
-//! Tracks open client connections and closes them gracefully: all of them for a drain or a shutdown, and some of them
-//! for a rebalance.
+//! Tracks open client connections and closes them gracefully: all of them for a drain, a shutdown or a sick member,
+//! and some of them for a rebalance.
 
 use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use metastore_core::api::condition::{Condition, Reason};
 use metastore_proto::peer::Surplus;
 use parking_lot::Mutex;
 use slab::Slab;
 
 use crate::overload::ConnectionLoad;
+use crate::transport::shutdown::PassedStreams;
 
 /// How long a connection lasts that begins during a drain. Its first calls are served.
 const LATE_LIFETIME: Duration = Duration::from_millis(100);
@@ -26,7 +28,18 @@ pub(crate) struct Clients(Arc<Mutex<Registry>>);
 struct Registry {
     open: Slab<Arc<ConnectionLoad>>,
     drain: Option<Drain>,
+    /// Set while the member's condition closes it.
+    closed: Option<Refusal>,
     is_stopping: bool,
+}
+
+/// What becomes of a new connection of gRPC.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Refusal {
+    /// It is closed, as if the member had stopped.
+    Close,
+    /// It waits until the member has caught up after its start, as with etcd. Its client then has no backoff to sit out.
+    Hold,
 }
 
 /// A drain in progress.
@@ -62,6 +75,35 @@ impl Clients {
 
     pub(crate) fn drain(&self) -> Option<Drain> {
         self.0.lock().drain
+    }
+
+    /// `None` if new connections are welcome.
+    pub(crate) fn refusal(&self) -> Option<Refusal> {
+        let registry = self.0.lock();
+        registry.drain.map(|_| Refusal::Close).or(registry.closed)
+    }
+
+    /// Closes all connections if the member has just closed, and refuses new ones until it opens.
+    pub(crate) fn set_closed(&self, condition: Condition) {
+        let mut registry = self.0.lock();
+        if condition.is_closed() && registry.closed.is_none() {
+            for (_, connection) in &registry.open {
+                self.close_after(connection, Duration::ZERO, registry.drain);
+            }
+        }
+        registry.closed = condition.is_closed().then(|| match condition.reason() {
+            Some(Reason::CatchingUp) | None => Refusal::Hold,
+            Some(_) => Refusal::Close,
+        });
+    }
+
+    /// Ends the streams that etcd's Go client resumes at another endpoint.
+    pub(crate) fn pass_streams_on(&self, streams: PassedStreams) {
+        let registry = self.0.lock();
+        registry
+            .open
+            .iter()
+            .for_each(|(_, it)| it.shutdown.pass_streams_on(streams));
     }
 
     /// Starts a drain. Each open connection is closed at a random time within `jitter`, and new connections are closed

@@ -1,12 +1,13 @@
 //! Logging in etcd's format: one line per event, as JSON or in columns, written to any number of outputs.
 //!
 //! A JSON line has the keys `level`, `ts` (UTC, with microseconds), `caller` and `msg`, followed by the fields of the
-//! event, whose names have hyphens as in etcd. Errors use the key `error`. Writing a line never fails or panics: if an output fails, that output loses the
-//! line.
+//! event, whose names have hyphens as in etcd. Errors use the key `error`. Writing a line never waits, fails or panics: if an
+//! output fails or hangs, that output loses the line. So call [`flush`] before the process ends.
 
 mod file;
 mod line;
 pub(crate) mod member_names;
+mod queue;
 pub(crate) mod rate_limit;
 
 #[cfg(test)]
@@ -15,8 +16,10 @@ mod tests;
 use std::fmt::Display;
 use std::io::{self, Write};
 use std::path::PathBuf;
+use std::sync::{Arc, OnceLock};
+use std::time::Instant;
+use std::{panic, process, thread};
 
-use parking_lot::Mutex;
 use tracing::level_filters::LevelFilter;
 use tracing::subscriber::SetGlobalDefaultError;
 use tracing::{Event, Subscriber};
@@ -26,10 +29,14 @@ use tracing_subscriber::registry::Registry;
 use tracing_subscriber::{Layer, reload};
 
 use self::file::LogFile;
+use self::queue::{Output, Queue};
+use crate::background::{self, EXIT_TIMEOUT, START_TIMEOUT};
 use crate::config::{Hints, LogConfig, LogFormat, LogLevel, LogOutput, LogRotation};
 
 /// The target of the events that have the level `fatal`, which `tracing` lacks.
 const FATAL: &str = "fatal";
+
+static QUEUES: OnceLock<Vec<Queue>> = OnceLock::new();
 
 /// Why logging cannot be initialized.
 #[derive(Debug, thiserror::Error)]
@@ -42,6 +49,9 @@ pub enum LoggingError {
         /// The error of the system.
         error: io::Error,
     },
+    /// The system refused a thread.
+    #[error("cannot start a thread for the log: {0}; raise the limit on processes or memory")]
+    Thread(#[from] io::Error),
     /// Logging is already initialized.
     #[error("logging is already initialized")]
     SecondTime(#[from] SetGlobalDefaultError),
@@ -50,21 +60,71 @@ pub enum LoggingError {
 /// Opens the outputs and installs the global logger. Call it once. Returns a function that changes the log level.
 pub fn init(config: &LogConfig) -> Result<impl Fn(LogLevel) + use<>, LoggingError> {
     // The outputs that work get the error of one that does not.
-    let mut opened = Ok(());
-    let open = |it| {
-        Sink::open(it, config.rotation)
-            .map_err(|error| opened = Err(error))
-            .ok()
-    };
-    let outputs = config.outputs.iter().filter_map(open).collect();
-    let (subscriber, levels) = subscriber(config, outputs);
+    let (mut opened, mut queues, mut hung) = (Ok(()), Vec::new(), Vec::new());
+    for output in &config.outputs {
+        let (own, rotation) = (output.clone(), config.rotation);
+        let (queue, result) = Queue::spawn(move || open(&own, rotation))?;
+        match result.recv_timeout(START_TIMEOUT) {
+            Ok(Ok(())) => {}
+            Ok(Err(error)) => opened = Err(error),
+            Err(_) => hung.push(output),
+        }
+        queues.push(queue);
+    }
+    let (subscriber, levels) = subscriber(config, queues.clone());
     tracing::subscriber::set_global_default(subscriber)?;
+    QUEUES.get_or_init(|| queues);
+    flush_before_panics();
     opened?;
+    for output in hung {
+        tracing::warn!(
+            ?output,
+            "an output of the log does not open; going on without it until it does"
+        );
+    }
     Ok(move |level| {
         levels
             .reload(filter(level))
             .expect("the log lives as long as the process")
     })
+}
+
+/// Waits until all lines so far are written, unless an output hangs.
+pub fn flush() {
+    let deadline = Instant::now() + EXIT_TIMEOUT;
+    QUEUES
+        .get()
+        .into_iter()
+        .flatten()
+        .for_each(|it| it.flush(deadline));
+}
+
+/// Prints one line on standard error after the log, for a person or a script that does not read that. It returns even if
+/// nobody reads standard error.
+pub fn last_words(line: &str) {
+    flush();
+    let line = format!("metastore: {line}\n");
+    let print = move || io::stderr().write_all(line.as_bytes());
+    // A command has no log, and waits for its reader.
+    match QUEUES.get() {
+        Some(_) => drop(background::within(EXIT_TIMEOUT, print)),
+        None => drop(print()),
+    }
+}
+
+fn flush_before_panics() {
+    let print = panic::take_hook();
+    panic::set_hook(Box::new(move |info| {
+        if cfg!(panic = "abort") {
+            // A standard error that is not read must not keep the process alive.
+            let _ = thread::Builder::new().spawn(|| {
+                thread::sleep(2 * EXIT_TIMEOUT);
+                process::abort()
+            });
+        }
+        flush();
+        print(info);
+    }));
 }
 
 /// Logs why the process ends, whatever the log level is.
@@ -74,7 +134,7 @@ pub fn fatal(what: &str, error: &impl Display) {
 
 fn subscriber(
     config: &LogConfig,
-    sinks: Vec<Sink>,
+    queues: Vec<Queue>,
 ) -> (
     impl Subscriber + Send + Sync + use<>,
     reload::Handle<Targets, Registry>,
@@ -82,7 +142,7 @@ fn subscriber(
     let lines = Lines {
         format: config.format,
         hints: config.hints.clone(),
-        sinks,
+        queues,
     };
     let (filter, levels) = reload::Layer::new(filter(config.level));
     (Registry::default().with(lines.with_filter(filter)), levels)
@@ -112,58 +172,36 @@ fn filter(level: LogLevel) -> Targets {
         .with_target(FATAL, LevelFilter::ERROR)
 }
 
-/// An open output.
-enum Sink {
-    Stderr,
-    Stdout,
-    File(Mutex<LogFile>),
-    #[cfg(test)]
-    Writer(Mutex<Box<dyn Write + Send>>),
+/// Opens an output.
+fn open(output: &LogOutput, rotation: Option<LogRotation>) -> Result<Output, LoggingError> {
+    Ok(match output {
+        LogOutput::Stderr => Box::new(|line| io::stderr().write_all(line)),
+        LogOutput::Stdout => Box::new(|line| {
+            let mut stdout = io::stdout().lock();
+            stdout.write_all(line)?;
+            stdout.flush()
+        }),
+        LogOutput::File(path) => {
+            let mut file = LogFile::open(path, rotation).map_err(|error| LoggingError::File {
+                path: path.clone(),
+                error,
+            })?;
+            Box::new(move |line| file.write_line(line))
+        }
+    })
 }
 
-impl Sink {
-    fn open(output: &LogOutput, rotation: Option<LogRotation>) -> Result<Sink, LoggingError> {
-        match output {
-            LogOutput::Stderr => Ok(Sink::Stderr),
-            LogOutput::Stdout => Ok(Sink::Stdout),
-            LogOutput::File(path) => LogFile::open(path, rotation)
-                .map(|file| Sink::File(Mutex::new(file)))
-                .map_err(|error| LoggingError::File {
-                    path: path.clone(),
-                    error,
-                }),
-        }
-    }
-
-    /// Writes the line at once, so that lines of several threads do not mix.
-    fn write(&self, line: &[u8]) -> io::Result<()> {
-        match self {
-            Sink::Stderr => io::stderr().lock().write_all(line),
-            Sink::Stdout => {
-                let mut stdout = io::stdout().lock();
-                stdout.write_all(line)?;
-                stdout.flush()
-            }
-            Sink::File(file) => file.lock().write_line(line),
-            #[cfg(test)]
-            Sink::Writer(writer) => writer.lock().write_all(line),
-        }
-    }
-}
-
-/// Formats each event once, and writes it to all outputs.
+/// Formats each event once, and queues it for all outputs.
 struct Lines {
     format: LogFormat,
     hints: Hints,
-    sinks: Vec<Sink>,
+    queues: Vec<Queue>,
 }
 
 impl<S: Subscriber> Layer<S> for Lines {
     fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
         let line = line::format(self.format, &self.hints, chrono::Utc::now(), event);
-        for sink in &self.sinks {
-            // There is no place to report an error, and a full or closed output must not stop the member.
-            let _ = sink.write(line.as_bytes());
-        }
+        let line = Arc::from(line);
+        self.queues.iter().for_each(|it| it.push(&line));
     }
 }

@@ -200,6 +200,10 @@ metrics! {
         "1 while a disk of this member is full, fails or hangs, its files are gone, or its memory is too small.");
     HAS_DROPPED_OUT: IntGauge = register_int_gauge!("metastore_has_dropped_out",
         "1 while this member refuses entries because of such trouble.");
+    IS_CLOSED: IntGauge = register_int_gauge!("metastore_is_closed",
+        "1 while this member refuses clients because it cannot serve.");
+    LOST_LOG_LINES: IntCounter = register_int_counter!("metastore_log_lost_lines_total",
+        "Lines that were dropped because an output of the log did not take them.");
     MEMORY_PRESSURE: IntGauge = register_int_gauge!("metastore_memory_pressure",
         "1 if the process uses two thirds of its memory limit, 2 if it uses four fifths, and otherwise 0.");
 

@@ -25,13 +25,16 @@
 //! | `tls-client`, `tls-peer` | do the TLS handshakes, see `tls.rs` |
 //! | `bcrypt`, `jwt` | hash one password, or sign one token, see `auth/worker.rs` |
 //! | `traces`, and one of the SDK | export spans, see `traces.rs` |
+//! | `log` | one for each output of the log, see `logging/queue.rs` |
+//! | `watchdog` | tells systemd that the process runs, see `notify.rs` |
+//! | `optional` | does what may hang during a start or an exit, see `background.rs` |
 //! | `log-rotation` | compresses and deletes old log files |
 //! | `signals` | turns signals into messages |
 //! | `reload` | waits for SIGHUP |
-//! | `last-words` | logs that a second signal ends the process, which does not wait for it |
 
 mod announcement;
 mod client_connection;
+mod condition_monitor;
 mod connections;
 mod data;
 mod disk_check;
@@ -100,7 +103,7 @@ use crate::transport::connection_limits::ConnectionLimits;
 use crate::transport::connection_limits::{TooFewFiles, raise_file_limit};
 use crate::transport::listeners::{ListenError, Listeners};
 use crate::transport::panic_hook;
-use crate::{metrics, traces};
+use crate::{background, metrics, traces};
 
 /// Why a server cannot start. Each text is one line that says what to change.
 #[derive(Debug, thiserror::Error)]
@@ -181,6 +184,7 @@ pub struct Server {
     connections: Connections,
     peers: PeerThread,
     calls: CallQueue,
+    member: MemberHandle,
     wal: WalThread,
     access_log: AccessLog,
     stopped: Receiver<Stopped>,
@@ -227,7 +231,7 @@ impl Server {
         checked.map_err(|error| StartError::Bootstrap(error.to_string()))
     }
 
-    /// Starts a member and returns when it serves. Each port 0 in `config` is replaced with the port that was chosen.
+    /// Starts a member and returns when its ports are open. Each port 0 in `config` is replaced with the port that was chosen.
     /// `retired` is the member whose process has stopped to rejoin. `convert` runs before the data directory
     /// is opened, and must leave it free of etcd's data.
     ///
@@ -241,9 +245,7 @@ impl Server {
         metrics::start(config);
         let ((stop, stopped), (ready, readiness)) = (channel(), sync_channel(2));
         let signals_end_at_once = threads::spawn_signals(stop.clone())?;
-        check_backup_keys(config)?;
-        DataDir::check_layout(&config.data_dir)?;
-        convert(config).map_err(|it| StartError::Data(format!("{it:#}")))?;
+        check_and_convert(config, convert)?;
         let (mut listeners, limits) = (Listeners::open(config)?, raise_file_limit()?);
         let (origin, mut data) = (Instant::now(), DataDir::open(&config.data_dir)?);
         let (shared, bootstrap, opened) = prepare(config, &mut data, retired, limits)?;
@@ -274,26 +276,28 @@ impl Server {
             membership_log: shared.membership_log.clone(),
             conflicts: shared.conflicts.clone(),
             troubles: shared.troubles.clone(),
+            condition_changes: Arc::default(),
             data_dir: config.data_dir.clone(),
             ready,
         };
-        member.start_on(&peers, stop);
+        let changes = member.start_on(&peers, stop);
         let published = readiness.recv().map_err(|_| first_failure(&stopped))??;
-        let handle = MemberHandle::new(calls.clone(), published);
+        let handle = MemberHandle::new(calls.clone(), published).with_condition_changes(changes);
         let _monitors = shared.spawn_monitors(config, &data, wal_reader, &handle)?;
         wait_until_voting(config, identity, &handle, &shared, &stopped)?;
-        let unready = wait_until_ready(config, &handle, readiness, &queues, &stopped)?;
+        wait_until_ready(config, &handle, &readiness, &queues, &stopped)?;
         let options = shared.connection_options(config, &peers.connectivity());
         let dispatcher = shared.into_dispatcher(config, &bootstrap, handle, peers.connectivity());
         let (clients, context) = (listeners.take_clients(config)?, &dispatcher.context);
         let connections = Connections::start(clients, limits, queues, &dispatcher, &options)?;
         let (member, requests) = (context.member.clone(), connections.runtime());
-        backups.map_or(Ok(()), |it| it.spawn(member, requests, unready))?;
+        backups.map_or(Ok(()), |it| it.spawn(member, requests))?;
         signals_end_at_once.store(false, Ordering::Relaxed);
         Ok(Self {
             connections,
             peers,
             calls,
+            member: context.member.clone(),
             wal,
             access_log: context.access_log.clone(),
             stopped,
@@ -301,6 +305,22 @@ impl Server {
             _monitors,
             _data: data,
         })
+    }
+
+    /// Calls `report` once this member has joined its cluster and caught up, which may be at once or never.
+    pub fn when_ready(&self, report: impl FnOnce() + Send + 'static) {
+        let member = self.member.clone();
+        let is_ready = move || !member.published().condition.is_catching_up;
+        if is_ready() {
+            return report();
+        }
+        self.connections.runtime().spawn(async move {
+            while !is_ready() {
+                tokio::time::sleep(condition_monitor::POLL_INTERVAL).await;
+            }
+            // The socket of the service manager may be full.
+            tokio::task::spawn_blocking(report);
+        });
     }
 
     /// Waits for a signal or a failure, and then stops the client connections, the member and the WAL, in that order. A
@@ -331,7 +351,8 @@ impl Server {
         }
         self.wal.stop();
         metrics::log_wal_summary();
-        self.access_log.flush();
+        let access_log = self.access_log;
+        background::within(background::EXIT_TIMEOUT, move || access_log.flush());
         traces::flush();
         tracing::info!("closed etcd server");
         let signal = || {
@@ -499,6 +520,16 @@ impl From<Stopped> for StartError {
             Stopped::Signal(_) => unreachable!("a signal ends the process until the member serves"),
         })
     }
+}
+
+/// A start that will fail for its keys or for an old directory must not convert anything first.
+fn check_and_convert(
+    config: &Config,
+    convert: fn(&Config) -> anyhow::Result<()>,
+) -> Result<(), StartError> {
+    check_backup_keys(config)?;
+    DataDir::check_layout(&config.data_dir)?;
+    convert(config).map_err(|it| StartError::Data(format!("{it:#}")))
 }
 
 fn check_backup_keys(config: &Config) -> Result<(), StartError> {

@@ -174,7 +174,7 @@ impl Site for Machines<'_> {
     fn take_snapshot(&mut self, machine: usize) -> bool {
         let serving = self.machines[machine]
             .member()
-            .filter(|it| it.published().rejection.is_none());
+            .filter(|it| it.published().condition.rejection().is_none());
         let Some(state) = serving.map(|it| it.state_view()) else {
             return false;
         };
@@ -256,8 +256,8 @@ impl Site for Machines<'_> {
             learners: members.iter().filter(|it| it.is_learner).count(),
             desired: desired.into_iter().map(str::to_owned).collect(),
             leader: published.leader,
-            has_yielded: published.has_yielded,
-            has_conflict: published.has_yielded
+            has_yielded: published.condition.has_yielded,
+            has_conflict: published.condition.has_yielded
                 || !findings.serving.is_empty()
                 || !findings.refused_leaders.is_empty(),
         })

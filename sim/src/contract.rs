@@ -21,6 +21,7 @@ macro_rules! ensure {
 }
 
 mod checkpoints;
+mod condition;
 mod contact;
 mod directories;
 mod leadership;
@@ -69,7 +70,7 @@ pub(crate) struct Contract {
     now: Duration,
     is_tick: bool,
     is_stopped: bool,
-    monitors: [Box<dyn Monitor>; 9],
+    monitors: [Box<dyn Monitor>; 10],
 }
 
 impl Contract {
@@ -87,6 +88,7 @@ impl Contract {
             is_stopped: false,
             monitors: [
                 Box::new(checkpoints::Checkpoints::new(recovered)),
+                Box::<condition::Condition>::default(),
                 Box::<contact::Contact>::default(),
                 Box::new(directories::PeerDirectories::new(recovered)),
                 Box::<leadership::Leadership>::default(),

@@ -1,6 +1,7 @@
 //! Messages between members. Outside the core they are opaque.
 
 use std::fmt;
+use std::time::Duration;
 
 use openraft::entry::RaftEntry;
 use serde::{Deserialize, Serialize};
@@ -68,6 +69,8 @@ pub enum MessageKind {
     ListMembers,
     /// The state hashes of a corruption check.
     Compare,
+    /// The question whether the others serve.
+    Inquiry,
     /// Anything else.
     Other,
 }
@@ -147,6 +150,18 @@ pub enum Forwarded {
     WalStalled {
         /// The leader's term.
         term: u64,
+    },
+    /// From a member that cannot serve. Asks whether the others do.
+    Inquiry {
+        /// The time on the sender's clock.
+        asked_at: Duration,
+    },
+    /// The reply to `Inquiry`.
+    InquiryAnswer {
+        /// The time in the question.
+        asked_at: Duration,
+        /// Whether the sender is healthy, and has a leader that does not need the receiver.
+        others_serve: bool,
     },
 }
 
@@ -289,6 +304,7 @@ impl PeerMessage {
             Body::Forwarded(Forwarded::ReadIndex { .. }) => MessageKind::ReadIndex,
             Body::Forwarded(Forwarded::LeaseRequests(_)) => MessageKind::LeaseRequests,
             Body::Request(Request::ListMembers) => MessageKind::ListMembers,
+            Body::Forwarded(Forwarded::Inquiry { .. }) => MessageKind::Inquiry,
             Body::Request(Request::Compare(_)) => MessageKind::Compare,
             Body::Request(Request::Values(_) | Request::Snapshot(_))
             | Body::Reply(_)
@@ -424,6 +440,10 @@ impl fmt::Display for Forwarded {
             Self::LeadershipOffer { term } => write!(f, "offer of the leadership of term {term}"),
             Self::LeadershipAccepted { term } => write!(f, "offer of term {term} accepted"),
             Self::WalStalled { term } => write!(f, "the WAL is stalled in term {term}"),
+            Self::Inquiry { .. } => f.write_str("do the others serve"),
+            Self::InquiryAnswer { others_serve, .. } => {
+                write!(f, "the others serve: {others_serve}")
+            }
         }
     }
 }

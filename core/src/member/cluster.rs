@@ -1,6 +1,7 @@
 //! The protocols that keep a member in its cluster: who leads, who belongs to it, and whether its data agree with the others'.
 
 pub(super) mod attributes;
+pub(super) mod availability;
 pub(super) mod bootstrap;
 pub(super) mod check_quorum;
 pub(super) mod copy_check;
@@ -18,6 +19,7 @@ pub(super) mod survey;
 use std::sync::Arc;
 
 use attributes::AttributePublisher;
+use availability::Availability;
 use check_quorum::CheckQuorum;
 use copy_check::CopyCheck;
 use corruption_check::CorruptionCheck;
@@ -48,6 +50,7 @@ pub(super) struct ClusterProtocols {
     pub(super) snapshot_check: SnapshotCheck,
     pub(super) drop_out: DropOut,
     pub(super) absences: Absences,
+    pub(super) availability: Availability,
 }
 
 impl ClusterProtocols {
@@ -74,6 +77,7 @@ impl ClusterProtocols {
             snapshot_check: SnapshotCheck::default(),
             drop_out: DropOut::default(),
             absences: Absences::default(),
+            availability: Availability::default(),
         }
     }
 }

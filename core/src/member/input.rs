@@ -64,6 +64,9 @@ pub enum Input {
         /// The files of an incremental checkpoint that has succeeded.
         files: Option<Arc<FileSet>>,
     },
+    /// The client of the proposal with this token has given up. Unless the proposal is on its way, it is never sent. It still
+    /// gets its response.
+    Cancelled(u64),
     /// A call that began with [`ClientRequest::Lock`] has ended. This must not come before that request.
     LockCallEnded {
         /// The id of the call.

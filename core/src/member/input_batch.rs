@@ -60,7 +60,7 @@ impl InputBatch {
             | Input::Answer { .. }
             | Input::MemberList(_)
             | Input::Draining(_) => self.cluster_changes.push(input),
-            Input::LockCallEnded { .. } => self.ended_calls.push(input),
+            Input::LockCallEnded { .. } | Input::Cancelled(_) => self.ended_calls.push(input),
             Input::Requests(requests) => {
                 for (token, request) in requests {
                     self.request(token, request);

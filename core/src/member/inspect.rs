@@ -116,14 +116,6 @@ impl Member {
         self.storage.log_compaction.retained_for().contains(&peer)
     }
 
-    pub fn has_dropped_out(&self) -> bool {
-        self.cluster.drop_out.refuses_clients()
-    }
-
-    pub fn is_confirmed_corrupt(&self) -> bool {
-        self.cluster.corruption_check.is_confirmed()
-    }
-
     pub fn can_list_members_after(&self, index: u64) -> bool {
         remaining_members(&self.cx, index).is_some()
     }

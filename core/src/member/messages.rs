@@ -3,6 +3,7 @@
 use std::rc::Rc;
 
 use super::Member;
+use super::cluster::availability::answer_inquiry;
 use super::cluster::check_quorum::is_sent_by_leader;
 use super::cluster::divergence::{Leader, check_append, has_other_leader};
 use super::cluster::member_discovery::{is_from_removed, is_removed, left_member};
@@ -122,8 +123,11 @@ impl Member {
             }
             return;
         }
-        // A member that receives nothing keeps sending these two, and could never answer a comparison.
-        if !matches!(message.kind(), MessageKind::Vote | MessageKind::ListMembers) {
+        // A member that receives nothing keeps sending these, and could never answer a comparison.
+        if !matches!(
+            message.kind(),
+            MessageKind::Vote | MessageKind::ListMembers | MessageKind::Inquiry
+        ) {
             self.cluster.snapshot_check.handle_message(&self.cx, from);
         }
         let PeerMessage { call, body } = message;
@@ -199,6 +203,14 @@ impl Member {
     }
 
     fn handle_request(&mut self, from: u64, call: u64, request: Request) {
+        if let Request::Append(append) | Request::AppendInOrder(append) = &request
+            && let Some(commit) = append.leader_commit
+            && append.vote.leader_id.term >= self.cx.term()
+        {
+            self.cluster
+                .availability
+                .handle_leader_commit(commit.index());
+        }
         if self.refuses_in_trouble((from, call), &request) {
             return;
         }
@@ -355,7 +367,7 @@ impl Member {
     }
 
     fn handle_forwarded(&mut self, from: u64, number: u64, forwarded: Forwarded) {
-        let cx = &mut self.cx;
+        let (cx, availability) = (&mut self.cx, &mut self.cluster.availability);
         match forwarded {
             // The sender takes them for lost.
             Forwarded::Proposals { .. } if self.cluster.drop_out.has_lost_files() => {}
@@ -414,6 +426,11 @@ impl Member {
                     .membership_changes
                     .handle_result(cx, from, number, index, result);
             }
+            Forwarded::Inquiry { asked_at } => answer_inquiry(cx, from, asked_at),
+            Forwarded::InquiryAnswer {
+                asked_at,
+                others_serve,
+            } => availability.handle_answer(from, asked_at, others_serve),
             Forwarded::Notice(notice) => self.handle_notice(from, notice),
             Forwarded::Outlook { term, outlook } => self.handle_outlook(term, outlook),
         }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::Member;
 use crate::api::command::MemberAttributes;
-use crate::api::error::RequestError;
+use crate::api::condition::Condition;
 use crate::api::response::MemberInfo;
 use crate::api::trouble::Trouble;
 use crate::member::Output;
@@ -26,11 +26,9 @@ struct Status {
     term: u64,
     leader: Option<u64>,
     reads_need_no_quorum: bool,
-    rejection: Option<RequestError>,
-    has_yielded: bool,
+    condition: Condition,
     wal_stalled_for: Option<Duration>,
     trouble: Option<Trouble>,
-    has_dropped_out: bool,
     released_bytes_min: u64,
 }
 
@@ -50,11 +48,9 @@ impl Status {
             term: published.term,
             leader: published.leader,
             reads_need_no_quorum: published.reads_need_no_quorum,
-            rejection: published.rejection.clone(),
-            has_yielded: published.has_yielded,
+            condition: published.condition,
             wal_stalled_for: published.wal_stalled_for,
             trouble: published.trouble,
-            has_dropped_out: published.has_dropped_out,
             released_bytes_min: published.released_bytes_min,
         }
     }
@@ -117,11 +113,9 @@ impl Member {
             term: status.term,
             leader: status.leader,
             reads_need_no_quorum: status.reads_need_no_quorum,
-            rejection: status.rejection,
-            has_yielded: status.has_yielded,
+            condition: status.condition,
             wal_stalled_for: status.wal_stalled_for,
             trouble: status.trouble,
-            has_dropped_out: status.has_dropped_out,
             released_bytes_min: status.released_bytes_min,
             members,
             committed_members,
@@ -172,29 +166,20 @@ impl Member {
                 && leader == Some(self.cx.id)
                 && state_machine.has_applied_term(raft.term)
                 && !self.cluster.corruption_check.is_corrupt(),
-            rejection: self.error_for_all_clients(&raft.membership, leader),
-            has_yielded: self.cluster.survey.has_yielded(),
+            condition: Condition {
+                may_be_removed: leader.is_none() && self.may_be_removed(&raft.membership),
+                ..self.condition()
+            },
             wal_stalled_for: self.storage.wal_stall.stalled_for(self.cx.now),
             trouble: self.cluster.drop_out.trouble(),
-            has_dropped_out: self.cluster.drop_out.refuses_clients(),
             released_bytes_min: self.storage.eviction.released_bytes_min,
         }
     }
 
-    /// The error for all requests, including serializable reads. None if this member serves clients.
-    fn error_for_all_clients(
-        &self,
-        newest: &StoredMembership,
-        leader: Option<u64>,
-    ) -> Option<RequestError> {
-        if self.cluster.corruption_check.is_confirmed() {
-            return Some(RequestError::Corrupt);
-        }
-        let is_listed = || newest.membership().get_node(&self.cx.id).is_some();
-        let may_be_removed = self.cluster.member_discovery.may_be_removed()
-            || newest.log_id().is_some() && !is_listed();
-        (self.cluster.survey.has_yielded() || leader.is_none() && may_be_removed)
-            .then_some(RequestError::Stopped)
+    /// Whether a peer or the newest membership says that this member is none.
+    fn may_be_removed(&self, newest: &StoredMembership) -> bool {
+        let is_listed = newest.membership().get_node(&self.cx.id).is_some();
+        self.cluster.member_discovery.may_be_removed() || newest.log_id().is_some() && !is_listed
     }
 }
 

@@ -26,13 +26,11 @@ use read_index::ReadIndex;
 
 use super::Member;
 use crate::api::command::{Command, Request};
+use crate::api::condition::{Condition, UNAVAILABLE};
 use crate::api::error::RequestError;
 use crate::api::request::ClientRequest;
 use crate::api::response::CommandResponse;
 use crate::config::MemberConfig;
-
-/// The error of a member whose log is stalled, or that has dropped out. Clients know that nothing was done, and that another member may serve them.
-const STALLED: RequestError = RequestError::NotLeader { leader: None };
 
 pub(super) struct RequestProtocols {
     pub(super) proposals: Proposals,
@@ -59,9 +57,9 @@ impl RequestProtocols {
 impl Member {
     /// Gives each request to its protocol, or rejects it.
     pub(super) fn handle_requests(&mut self, requests: Vec<(u64, ClientRequest)>) {
-        let mut reads = Vec::new();
+        let (mut reads, condition) = (Vec::new(), self.condition());
         for (token, request) in requests {
-            if let Some(error) = self.rejection(&request) {
+            if let Some(error) = self.rejection(condition, &request) {
                 self.cx.respond(token, Err(error));
                 continue;
             }
@@ -106,21 +104,17 @@ impl Member {
 
     /// A stopped member rejects everything. A corrupt one still takes lease requests, changes of the membership and
     /// transfers: the leader decides about them.
-    fn rejection(&self, request: &ClientRequest) -> Option<RequestError> {
+    fn rejection(&self, condition: Condition, request: &ClientRequest) -> Option<RequestError> {
         match request {
             _ if self.is_stopped => Some(RequestError::Stopped),
             // The operator of a single member that has lost its files must be able to save a snapshot.
             ClientRequest::Propose(it) if is_login(it) && self.is_last_copy() => {
-                self.stall_rejection()
+                condition.is_wal_stuck().then_some(UNAVAILABLE)
             }
-            ClientRequest::Propose(_) | ClientRequest::Lock(_) => self.write_rejection(),
-            ClientRequest::ReadIndex if self.cluster.corruption_check.is_corrupt() => {
-                Some(RequestError::Corrupt)
-            }
-            ClientRequest::ChangeMembership(_) if self.cluster.drop_out.refuses_clients() => {
-                Some(STALLED)
-            }
-            ClientRequest::Lease(_) if self.is_cut_off() => Some(STALLED),
+            ClientRequest::Propose(_) | ClientRequest::Lock(_) => condition.write_rejection(),
+            ClientRequest::ReadIndex if condition.is_corrupt() => Some(RequestError::Corrupt),
+            ClientRequest::ChangeMembership(_) if condition.has_dropped_out => Some(UNAVAILABLE),
+            ClientRequest::Lease(_) if self.expects_no_entries() => Some(UNAVAILABLE),
             _ => None,
         }
     }
@@ -131,26 +125,12 @@ impl Member {
         self.cluster.drop_out.has_lost_files() && self.cx.is_leader()
     }
 
-    fn write_rejection(&self) -> Option<RequestError> {
-        if self.cluster.corruption_check.is_corrupt() {
-            return Some(RequestError::Corrupt);
-        }
-        self.stall_rejection()
-            .or(self.cluster.drop_out.refuses_clients().then_some(STALLED))
-    }
-
-    fn stall_rejection(&self) -> Option<RequestError> {
-        // After a short stall a write still succeeds, and few clients repeat one that has failed.
-        let (stall, now) = (&self.storage.wal_stall, self.cx.now);
-        (stall.blocks_raft(now) || stall.is_hung(now)).then_some(STALLED)
-    }
-
     /// Proposes a write or a cleanup of a lock key. It is rejected whenever a client's write would be.
     pub(super) fn propose_for_lock(&mut self, (proposal, command): (LockProposal, Command)) {
         // Whether a key needs a cleanup depends on the result of its write, however late that comes.
         let awaits_result = matches!(proposal, LockProposal::Write(_));
         let proposer = Proposer::LockKeys(Box::new(proposal.clone()));
-        let error = self.write_rejection().or_else(|| {
+        let error = self.condition().write_rejection().or_else(|| {
             let proposals = &mut self.requests.proposals;
             let queued = proposals.handle_request(&self.cx, proposer, command, awaits_result);
             queued.err()
@@ -176,21 +156,21 @@ impl Member {
 
     /// Rejects the reads that would have to wait for a stalled disk, so that their clients can try another member.
     pub(super) fn reject_stalled_reads(&mut self) {
-        if self.is_cut_off() {
+        if self.expects_no_entries() {
             self.requests
                 .read_index
-                .reject_reads(&mut self.cx, &STALLED, true);
+                .reject_reads(&mut self.cx, &UNAVAILABLE, true);
         } else if self.storage.wal_stall.stops_replication(self.cx.now) && !self.cx.is_leader() {
             self.requests
                 .read_index
-                .reject_reads(&mut self.cx, &STALLED, false);
+                .reject_reads(&mut self.cx, &UNAVAILABLE, false);
         }
     }
 
     /// Whether this member cannot expect to hear of any new entry.
-    fn is_cut_off(&self) -> bool {
+    fn expects_no_entries(&self) -> bool {
         self.cx.published.wal_stalled_for.is_some() && self.cx.leader().is_none()
-            || self.cx.published.has_dropped_out && !self.is_last_copy()
+            || self.cx.published.condition.has_dropped_out && !self.is_last_copy()
     }
 }
 

@@ -61,6 +61,8 @@ pub enum Timer {
     CopyCheck,
     /// Apply has waited so long for the disk that this member is stalled, or has trouble.
     ApplyStall,
+    /// The peers are asked whether they serve, this member begins to lag, or its condition has yet to be published.
+    Condition,
 }
 
 impl Member {
@@ -77,10 +79,11 @@ impl Member {
         set.min_by_key(|(at, _)| *at)
     }
 
-    pub(super) fn timers(&self) -> [(Timer, Option<Duration>); 27] {
+    pub(super) fn timers(&self) -> [(Timer, Option<Duration>); 28] {
         let cx = &self.cx;
         let raft = cx.executor.next_deadline().map(|at| at.to_epoch());
         let raft_tasks = (!cx.executor.is_idle()).then_some(cx.now);
+        let condition = self.has_unpublished_condition().then_some(cx.now);
         [
             (Timer::Raft, raft),
             (Timer::RaftTasks, raft_tasks),
@@ -136,6 +139,10 @@ impl Member {
             (Timer::Survey, self.cluster.survey.deadline(cx)),
             (Timer::CopyCheck, self.cluster.copy_check.deadline()),
             (Timer::ApplyStall, self.cluster.drop_out.deadline(cx)),
+            (
+                Timer::Condition,
+                condition.or(self.cluster.availability.deadline(cx)),
+            ),
         ]
     }
 }

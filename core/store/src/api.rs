@@ -3,6 +3,7 @@
 pub mod alarm;
 pub mod auth;
 pub mod command;
+pub mod condition;
 pub mod error;
 pub mod history;
 pub mod join;

@@ -206,7 +206,7 @@ fn a_corrupt_member_is_found_without_new_writes() {
         cluster.pass(Duration::from_secs(12));
         assert_eq!(cluster.corrupt, [wrong]);
         assert_eq!(
-            cluster.members[&wrong].published().rejection,
+            cluster.members[&wrong].published().condition.rejection(),
             Some(RequestError::Corrupt)
         );
         cluster.assert_rejects_requests(wrong);
@@ -422,7 +422,9 @@ fn outvote_while_one_lags(pick: impl Fn(u64, u64) -> u64) {
     assert!(!cluster.snapshots.is_empty());
     let [one, other] = [followers[2], lagging].map(|id| cluster.members[&id].state_hash());
     assert_eq!(one, other);
-    assert!(cluster.members[&wrong].is_confirmed_corrupt());
+    assert!(
+        cluster.members[&wrong].published().condition.rejection() == Some(RequestError::Corrupt)
+    );
 }
 
 /// A self-managed member that is confirmed as corrupt is replaced, and its replacement would copy the same leader.
@@ -451,7 +453,7 @@ fn the_only_checked_voter_outvotes_a_learner_only_if_it_leads() {
         cluster.write_in_batches(leader, 1_000..1_010);
         cluster.pass(Duration::from_secs(30));
         assert_eq!(
-            cluster.members[&3].is_confirmed_corrupt(),
+            cluster.members[&3].published().condition.rejection() == Some(RequestError::Corrupt),
             is_leader_checked
         );
     }

@@ -168,6 +168,8 @@ struct Cluster {
     /// The longest message with results of proposals, and the messages with responses to lease requests.
     result_bytes_max: usize,
     lease_responses: Vec<PeerMessage>,
+    /// A member that gets heartbeats, but no entries.
+    starved: Option<u64>,
     /// Whether messages are reordered.
     reorders: bool,
     rng_state: u64,
@@ -236,6 +238,7 @@ impl Cluster {
             messages: 0,
             result_bytes_max: 0,
             lease_responses: Vec::new(),
+            starved: None,
             reorders: false,
             rng_state: 1,
         };
@@ -451,6 +454,9 @@ impl Cluster {
         if self.drops_forwarded && matches!(message.body, Body::Forwarded(_)) {
             return;
         }
+        if self.starved == Some(to) && message.is_bulk() {
+            return;
+        }
         let compares = matches!(message.body, Body::Request(PeerRequest::Compare(_)));
         if compares && [Some(from), Some(to)].contains(&self.mute) {
             return;
@@ -537,6 +543,7 @@ mod check_quorum;
 mod checkpoints;
 mod client;
 mod compactions;
+mod condition;
 mod corruption_check;
 mod crash_hints;
 mod divergence;

@@ -82,7 +82,7 @@ fn messages_of_unknown_senders_change_nothing() {
     for member in cluster.members.values() {
         assert_eq!(member.published().term, term);
         assert_eq!(member.published().members.len(), sent);
-        assert_eq!(member.published().rejection, None);
+        assert_eq!(member.published().condition.rejection(), None);
     }
     cluster.assert_serves(1);
 }
@@ -198,7 +198,7 @@ fn a_member_rejects_clients_until_a_majority_confirms_its_removal() {
     cluster.start(gone, 5, 1);
     cluster.pass(Duration::from_secs(5));
     assert_eq!(cluster.removed, [0_u64; 0], "one of four is not enough");
-    let rejection = &cluster.members[&gone].published().rejection;
+    let rejection = &cluster.members[&gone].published().condition.rejection();
     assert_eq!(*rejection, Some(RequestError::Stopped));
     cluster.cut_off.clear();
     cluster.pass(Duration::from_secs(2));

@@ -334,7 +334,7 @@ fn a_member_with_a_failing_disk_drops_out_at_the_first_chunk() {
     cluster.slow = true;
     cluster.cut_off.clear();
     cluster.pass(Duration::from_secs(1));
-    let is_out = |it: &Cluster| it.members[&behind].has_dropped_out();
+    let is_out = |it: &Cluster| it.members[&behind].published().condition.has_dropped_out;
     assert!(!is_out(&cluster));
     cluster.deliver_chunk();
     cluster.pass(Duration::from_millis(500));

@@ -69,7 +69,7 @@ fn yields_to_unchanged(cluster: &mut Cluster, answer: &Answer) -> bool {
     };
     let member = cluster.members.get_mut(&1).expect("it runs");
     member.handle(cluster.now, input);
-    member.published().has_yielded
+    member.published().condition.has_yielded
 }
 
 /// Like [`yields_to_unchanged`], but the other cluster has a quorum.

@@ -17,7 +17,7 @@ mod snapshot;
 
 use std::env;
 use std::fs;
-use std::io::{self, Write};
+use std::io;
 use std::process::{self, ExitCode};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -40,9 +40,10 @@ const RETIRED: &str = "_METASTORE_RETIRED_MEMBER";
 fn main() -> ExitCode {
     avoid_huge_pages();
     let Err(error) = run() else {
+        logging::flush();
         return ExitCode::SUCCESS;
     };
-    print_error(&format!("{error:#}"));
+    logging::last_words(&format!("{error:#}"));
     ExitCode::FAILURE
 }
 
@@ -59,9 +60,9 @@ fn run() -> Result<()> {
     let Startup { action, warnings } = read_config(&mut log).unwrap_or_else(|error| {
         drop(log.as_ref().map(logging::init));
         logging::fatal("failed to verify flags", &error);
-        print_error(&error.to_string());
+        logging::last_words(&error.to_string());
         if matches!(error, ConfigError::NotAFlag(_)) {
-            print_error("run `metastore help` for a list of commands and flags");
+            logging::last_words("run `metastore help` for a list of commands and flags");
         }
         process::exit(error.exit_code().into())
     });
@@ -102,6 +103,7 @@ fn check(config: &Config, warnings: &[String]) -> Result<()> {
         tracing::warn!("{warning}");
     }
     Server::check(config).map_err(without_sources)?;
+    logging::flush();
     say!("the configuration is valid");
     Ok(())
 }
@@ -139,6 +141,7 @@ fn start_log(config: &Config) -> Result<()> {
 }
 
 fn serve(mut config: Config, warnings: &[String]) -> Result<()> {
+    notify::feed_watchdog().context("cannot start a thread")?;
     start_log(&config)?;
     Server::announce(&config);
     commands::stop_with_parent()?;
@@ -152,13 +155,16 @@ fn serve(mut config: Config, warnings: &[String]) -> Result<()> {
         Err(StartError::Resumes) => return resume(),
         started => started.map_err(without_sources)?,
     };
-    report_ready(&config);
+    let listeners = config.listen_client_urls.len() + config.listen_client_http_urls.len();
+    server.when_ready(move || report_ready(listeners));
+    report_listeners(&config);
     match server.run() {
         Stopped::Rejoins(it) => rejoin(it),
         Stopped::Resumes => resume(),
         Stopped::Signal(signal) => {
+            logging::flush();
             if let Err(error) = signals::end_by(signal) {
-                print_error(&format!("cannot re-raise signal {signal}: {error}"));
+                logging::last_words(&format!("cannot re-raise signal {signal}: {error}"));
             }
             Ok(())
         }
@@ -186,6 +192,7 @@ fn rejoin(
     );
     // The successor would take the setting for the operator's.
     allow_huge_pages();
+    logging::flush();
     let Err(error) =
         restart::with_variable(RETIRED, &format!("{member_id} {cluster_id} {is_removed}"));
     Err(error).context(
@@ -196,6 +203,7 @@ fn rejoin(
 /// Like [`rejoin`], for a member that keeps its id and its data.
 fn resume() -> Result<()> {
     allow_huge_pages();
+    logging::flush();
     let Err(error) = restart::with_variable(RETIRED, "");
     Err(error).context("cannot restart this binary; start the member again")
 }
@@ -214,14 +222,13 @@ fn without_sources(error: impl std::fmt::Display) -> anyhow::Error {
     anyhow::anyhow!("{error}")
 }
 
-/// Logs etcd's readiness lines for each listener, because scripts wait for them, and notifies the service manager.
-fn report_ready(config: &Config) {
+/// Logs etcd's line for each listener, because scripts read the addresses from them.
+fn report_listeners(config: &Config) {
     let split = !config.listen_client_http_urls.is_empty();
     let grpc = if split { "grpc" } else { "grpc+http" };
     let clients = config.listen_client_urls.iter().map(|url| (grpc, url));
     let http = config.listen_client_http_urls.iter();
     for (traffic, url) in clients.chain(http.map(|url| ("http", url))) {
-        tracing::info!("ready to serve client requests");
         let how = match url.scheme.is_tls() {
             true => "securely",
             false => "insecurely; this is strongly discouraged!",
@@ -234,6 +241,14 @@ fn report_ready(config: &Config) {
     for url in &config.listen_metrics_urls {
         tracing::info!(address = %url, "serving metrics");
     }
+}
+
+/// Logs etcd's readiness line for each client listener, because scripts wait for it, and notifies the service manager.
+fn report_ready(listeners: usize) {
+    for _ in 0..listeners {
+        tracing::info!("ready to serve client requests");
+    }
+    logging::flush();
     match notify::ready() {
         None => {}
         Some(Ok(())) => tracing::info!("successfully notified init daemon"),
@@ -249,9 +264,4 @@ fn ignore_file_size_signal() -> io::Result<()> {
     let unused = Arc::new(AtomicBool::new(false));
     signal_hook::flag::register(signal_hook::consts::SIGXFSZ, unused)?;
     Ok(())
-}
-
-/// Prints one line on standard error, for a person or a script that does not read the log.
-fn print_error(line: &str) {
-    let _ = writeln!(io::stderr(), "metastore: {line}");
 }

@@ -33,6 +33,7 @@ struct Counters {
     rejected_calls: u64,
     failed_backups: u64,
     lost_access_records: u64,
+    lost_log_lines: u64,
 }
 
 impl Counters {
@@ -59,6 +60,7 @@ impl Counters {
             rejected_calls: metrics::REJECTED_CALLS.get(),
             failed_backups: metrics::BACKUP_FAILURES.get(),
             lost_access_records: metrics::LOST_ACCESS_RECORDS.get(),
+            lost_log_lines: metrics::LOST_LOG_LINES.get(),
         }
     }
 }
@@ -121,6 +123,7 @@ impl RecentCounters {
             rejected_calls: now.rejected_calls - before.rejected_calls,
             failed_backups: now.failed_backups - before.failed_backups,
             lost_access_records: now.lost_access_records - before.lost_access_records,
+            lost_log_lines: now.lost_log_lines - before.lost_log_lines,
             ..MemberStatus::default()
         }
     }

@@ -89,15 +89,24 @@ fn status(admin: &AdminState) -> MemberStatus {
         certificates: certificates::list(admin),
         list_problem: admin.membership_log.list_problem(),
         problems,
+        sickness: match admin.context.member.stuck_for() {
+            Some(time) => format!("has done no work for {} seconds", time.as_secs()),
+            None => published
+                .condition
+                .reason()
+                .map(|it| it.to_string())
+                .unwrap_or_default(),
+        },
+        is_closed: published.condition.is_closed(),
         has_trouble: published.trouble.is_some(),
-        has_dropped_out: published.has_dropped_out,
+        has_dropped_out: published.condition.has_dropped_out,
         // A member that is catching up may be at an entry from before a fork.
         history_id: match admin.context.has_joined(&published) {
             true => published.cluster.history_id,
             false => 0,
         },
         process_id: process_id(),
-        has_yielded: published.has_yielded,
+        has_yielded: published.condition.has_yielded,
         has_damaged_values: published.view.files().has_known_damage(),
         is_disk_stalled: published.wal_stalled_for.is_some(),
         is_corrupt: admin.context.alarms().iter().any(|it| {

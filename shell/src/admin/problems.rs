@@ -211,6 +211,16 @@ fn of_member(member: &MemberStatus, overview: &OverviewResponse) -> Option<Probl
             ),
             "If it has just restarted, it catches up by itself. Otherwise check its disk, its CPU usage and its network.",
         )
+    } else if !member.sickness.is_empty() && member.leader != 0 && !member.is_corrupt {
+        let clients = if member.is_closed {
+            "It refuses clients meanwhile."
+        } else {
+            "Its clients wait meanwhile."
+        };
+        warning(
+            format!("{name} {}. {clients}", member.sickness),
+            "If this persists, read its log, and check its disk and its network.",
+        )
     } else if !member.list_problem.is_empty() {
         warning(
             format!("The list of members on {name} {}.", member.list_problem),
@@ -371,6 +381,14 @@ fn of_last_minutes(member: &MemberStatus) -> Vec<Problem> {
                 member.lost_access_records
             ),
             "Its disk is full or too slow.",
+        ),
+        (
+            member.lost_log_lines > 0,
+            format!(
+                "The log of {name} has lost {} lines.",
+                member.lost_log_lines
+            ),
+            "Check what reads its standard error, or the disk of `--log-outputs`.",
         ),
     ];
     let found = found.into_iter().filter(|(is_so, ..)| *is_so);

@@ -120,7 +120,7 @@ impl Context {
         let published = self.published();
         let replicated = published.alarms().map(|it| (it.kind, it.member_id));
         let mut all: BTreeSet<_> = replicated.collect();
-        if published.rejection == Some(RequestError::Corrupt) {
+        if published.condition.rejection() == Some(RequestError::Corrupt) {
             all.insert((AlarmType::Corrupt.into(), self.ids.member_id));
         }
         all.into_iter()
@@ -133,7 +133,7 @@ impl Context {
     pub(crate) fn has_joined(&self, published: &Published) -> bool {
         let is_named = |it: &MemberInfo| it.id == self.ids.member_id && !it.name.is_empty();
         // A restored member may yield before that, and its state is complete.
-        published.has_yielded || published.committed_members.iter().any(is_named)
+        published.condition.has_yielded || published.committed_members.iter().any(is_named)
     }
 
     /// Whether this member is a learner.

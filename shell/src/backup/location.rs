@@ -14,15 +14,21 @@ use metastore_disk::directories;
 use metastore_disk::files::{FILE_MODE, Files, RealFiles};
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
+use object_store::prefix::PrefixStore;
 use object_store::{GetResultPayload, ObjectStore, ObjectStoreExt};
+use tokio::task::spawn_blocking;
 
 use super::encoding::{self, Encoder, Pieces, Stored, StoredHash};
 use super::marker::Marker;
 use super::names;
 use super::s3::{self, Bucket, Uploader, flatten};
+use crate::background::{self, START_TIMEOUT};
 use crate::snapshot::stream::Chunks;
 
 const READ_BYTES: usize = 128 << 10;
+
+/// A file is synced after so many bytes, so that no fsync on a slow disk is taken for a hang.
+const UNSYNCED_BYTES_MAX: usize = 32 << 20;
 
 /// Ends the name of a file in a directory while it is written. `object_store` never lists such a file.
 const UNFINISHED: &str = "#1";
@@ -45,13 +51,7 @@ impl Location {
     pub fn open(url: &str) -> Result<Self> {
         let (store, storage): (Arc<dyn ObjectStore>, _) = match url.split_once("://") {
             None if !std::path::Path::new(url).is_dir() => bail!("there is no directory {url}"),
-            None => {
-                let directory = LocalFileSystem::new_with_prefix(url).map_err(flatten)?;
-                (
-                    Arc::new(directory.with_fsync(true)),
-                    Storage::Directory(url.into()),
-                )
-            }
+            None => return Self::in_directory(url),
             Some(("s3", path)) => {
                 let bucket = Arc::new(s3::open(path)?);
                 (Arc::<Bucket>::clone(&bucket), Storage::Bucket(bucket))
@@ -63,22 +63,47 @@ impl Location {
         Ok(Self { store, storage })
     }
 
-    /// Opens a location for writing, and creates a local directory if it is missing.
+    /// Opens a location for writing, and creates a local directory if it is missing. One that hangs is no error, because a
+    /// member must be able to start without it.
     pub(crate) fn create(url: &str) -> Result<Self> {
-        if !url.contains("://") {
-            prepare_folder(url.as_ref()).with_context(|| format!("cannot use {url}"))?;
+        if url.contains("://") {
+            return Self::open(url);
         }
-        Self::open(url)
+        let path = PathBuf::from(url);
+        match background::within(START_TIMEOUT, move || prepare_folder(&path)) {
+            Some(prepared) => prepared.with_context(|| format!("cannot use {url}"))?,
+            None => tracing::error!(
+                url,
+                "the directory for backups does not respond; going on without it until it does"
+            ),
+        }
+        Self::in_directory(url)
+    }
+
+    /// Does not touch the directory, unless its path has `..`.
+    fn in_directory(path: &str) -> Result<Self> {
+        let mut absolute = std::path::absolute(path)?;
+        if absolute.components().any(|it| it.as_os_str() == "..") {
+            absolute = absolute.canonicalize()?;
+        }
+        let files = LocalFileSystem::new().with_fsync(true);
+        Ok(Self {
+            store: Arc::new(PrefixStore::new(files, Path::from_absolute_path(absolute)?)),
+            storage: Storage::Directory(path.into()),
+        })
     }
 
     /// In a local directory, creates a folder that only this user can access, and removes what interrupted writes left
     /// in it.
-    pub(super) fn prepare(&self, folder: &str) -> Result<()> {
+    pub(super) async fn prepare(&self, folder: &str) -> Result<()> {
         let Storage::Directory(directory) = &self.storage else {
             return Ok(());
         };
         let path = directory.join(folder);
-        prepare_folder(&path).with_context(|| format!("cannot use {}", path.display()))
+        spawn_blocking(move || {
+            prepare_folder(&path).with_context(|| format!("cannot use {}", path.display()))
+        })
+        .await?
     }
 
     /// Lists the backups in all folders.
@@ -219,10 +244,11 @@ impl Location {
         match &self.storage {
             Storage::Directory(directory) => {
                 let path = directory.join(path.as_ref());
-                let written = write_file(&path, pieces).await;
+                let written = write_file(path.clone(), pieces).await;
                 if written.is_err() {
                     // This only frees the space.
-                    let _ = prepare_folder(&path.with_file_name(""));
+                    let folder = path.with_file_name("");
+                    let _ = spawn_blocking(move || prepare_folder(&folder)).await;
                 }
                 written.with_context(|| format!("cannot write {}", path.display()))
             }
@@ -260,10 +286,21 @@ impl Location {
             .map_err(flatten)?;
         let size = found.meta.size;
         match found.payload {
-            GetResultPayload::File(mut file, _) => {
-                let mut buffer = vec![0; READ_BYTES];
-                while let count @ 1.. = file.read(&mut buffer)? {
-                    visit(&buffer[..count], size)?;
+            GetResultPayload::File(file, _) => {
+                let file = Arc::new(file);
+                loop {
+                    let (file, mut piece) = (Arc::clone(&file), Vec::with_capacity(READ_BYTES));
+                    let read = move || {
+                        (&*file)
+                            .take(READ_BYTES as u64)
+                            .read_to_end(&mut piece)
+                            .map(|_| piece)
+                    };
+                    let piece = spawn_blocking(read).await??;
+                    if piece.is_empty() {
+                        break;
+                    }
+                    visit(&piece, size)?;
                 }
             }
             GetResultPayload::Stream(mut pieces) => {
@@ -282,7 +319,7 @@ impl Location {
 
     /// Deletes the batches of a series one after the other. Its local folder and that of its member go too if they are empty.
     pub async fn remove_series(&self, folder: &str, batches: &[Vec<Object>]) -> Result<()> {
-        self.prepare(folder)?;
+        self.prepare(folder).await?;
         for batch in batches {
             let paths: Result<Vec<_>> = batch.iter().map(|it| path(folder, it)).collect();
             let mut deleted = self
@@ -301,21 +338,27 @@ impl Location {
     }
 }
 
-/// It blocks. The thread of backups has no other task.
-async fn write_file(path: &std::path::Path, mut pieces: impl Pieces) -> Result<()> {
+async fn write_file(path: PathBuf, mut pieces: impl Pieces) -> Result<()> {
     let mut unfinished = path.as_os_str().to_owned();
     unfinished.push(UNFINISHED);
-    let mut file = OpenOptions::new()
-        .write(true)
-        .create_new(true)
-        .mode(FILE_MODE)
-        .open(&unfinished)?;
+    let (mut options, name) = (OpenOptions::new(), unfinished.clone());
+    options.write(true).create_new(true).mode(FILE_MODE);
+    let (mut file, mut bytes) = (spawn_blocking(move || options.open(name)).await??, 0);
     while let Some(piece) = pieces().await? {
-        file.write_all(&piece)?;
+        let syncs = bytes % UNSYNCED_BYTES_MAX + piece.len() >= UNSYNCED_BYTES_MAX;
+        bytes += piece.len();
+        let write = move || {
+            file.write_all(&piece)?;
+            syncs.then(|| file.sync_data()).transpose().map(|_| file)
+        };
+        file = spawn_blocking(write).await??;
     }
-    file.sync_all()?;
-    fs::rename(unfinished, path)?;
-    Ok(RealFiles.sync_dir(&path.with_file_name(""))?)
+    let finish = move || {
+        file.sync_all()?;
+        fs::rename(unfinished, &path)?;
+        RealFiles.sync_dir(&path.with_file_name(""))
+    };
+    Ok(spawn_blocking(finish).await??)
 }
 
 fn objects(listed: &[object_store::ObjectMeta]) -> Vec<Object> {

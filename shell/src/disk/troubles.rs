@@ -65,11 +65,13 @@ impl Troubles {
 
     /// Logs and counts what has changed between two views.
     pub(crate) fn report(&self, old: &Published, new: &Published) {
-        if (old.trouble, old.has_dropped_out) == (new.trouble, new.has_dropped_out) {
+        if (old.trouble, old.condition.has_dropped_out)
+            == (new.trouble, new.condition.has_dropped_out)
+        {
             return;
         }
         metrics::HAS_TROUBLE.set(new.trouble.is_some().into());
-        metrics::HAS_DROPPED_OUT.set(new.has_dropped_out.into());
+        metrics::HAS_DROPPED_OUT.set(new.condition.has_dropped_out.into());
         match self.problem(new) {
             Some(it) => tracing::error!("{} {}", it.what, it.remedy),
             None => tracing::info!("the disks and the memory of this member are in order again"),
@@ -86,10 +88,10 @@ impl Troubles {
             Trouble::Missing(_) => {
                 " It refuses writes and does not vote, because a restart would lose what it promises."
             }
-            _ if published.has_dropped_out && is_learner => {
+            _ if published.condition.has_dropped_out && is_learner => {
                 " It has dropped out and keeps its data."
             }
-            _ if published.has_dropped_out => {
+            _ if published.condition.has_dropped_out => {
                 " It has dropped out and keeps its data, so the cluster tolerates one failure fewer."
             }
             _ => "",
@@ -146,7 +148,7 @@ impl Troubles {
         match trouble {
             Trouble::Missing(_) if is_alone => "Do not stop it: its memory may hold the only copy. If the files were moved, move them back. Otherwise run `etcdctl snapshot save` now. Then stop it, and restore that snapshot.".into(),
             Trouble::Missing(_) => format!("If the files were moved, move them back. Otherwise, if most members still have their files, {replace}. If they do not, stop no member before you have run `etcdctl snapshot save` against one. Then stop all, and restore that snapshot."),
-            Trouble::Full(Disk::Data) if published.has_dropped_out => format!("Free a fifth of that disk or 500 MiB, whichever is less, plus a tenth of the store's size, and the member recovers within seconds. If the store is what fills it, delete keys and compact. Only if the smaller store does not fit beside the old one, {replace}."),
+            Trouble::Full(Disk::Data) if published.condition.has_dropped_out => format!("Free a fifth of that disk or 500 MiB, whichever is less, plus a tenth of the store's size, and the member recovers within seconds. If the store is what fills it, delete keys and compact. Only if the smaller store does not fit beside the old one, {replace}."),
             Trouble::Full(Disk::Data) => "Free some space on that disk, or enlarge it. If the store is what fills it, delete keys and compact. The member recovers by itself.".into(),
             Trouble::Full(Disk::Wal) => "Free some space on that disk, or enlarge it. The member recovers by itself.".into(),
             Trouble::MemoryFull => "Raise its memory limit, or delete keys and compact. The member recovers by itself.".into(),

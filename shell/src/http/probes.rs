@@ -1,8 +1,10 @@
 //! Serves the probes `/health`, `/livez` and `/readyz`. They need no token.
 
 use std::fmt::Write;
+use std::time::Duration;
 
 use http::{Request, Response, StatusCode};
+use metastore_core::api::condition::Reason;
 use metastore_core::member::admission::{Admission, Operation, admit};
 use metastore_proto::etcdserverpb::{AlarmType, RangeRequest};
 use tonic::body::Body;
@@ -20,6 +22,9 @@ const READY: &[&str] = &[
     "non_learner",
 ];
 const NOT_DRAINING: &str = "not_draining";
+
+/// A member whose thread has not stepped for this long is not alive. No entry takes nearly as long, so a restart would help.
+const STUCK_MAX: Duration = Duration::from_secs(60);
 
 pub(super) async fn serve(
     context: &Context,
@@ -151,12 +156,14 @@ async fn check(context: &Context, name: &str) -> Result<(), String> {
 }
 
 async fn read_a_key(context: &Context, serializable: bool) -> Result<(), String> {
-    if let Some(error) = &context.published().rejection {
+    if let Some(error) = &context.published().condition.rejection() {
         return Err(status::from_request_error(error).message().into());
     }
     // A single member that has lost its files still reads.
-    if !serializable && context.published().has_dropped_out {
-        return Err("this member has dropped out; its log says why".into());
+    let condition = context.published().condition;
+    if !serializable && (condition.has_dropped_out || condition.is_closed()) {
+        let reason = condition.reason().unwrap_or(Reason::CatchingUp);
+        return Err(format!("this member {reason}; its log says why"));
     }
     let (read, limits) = (Operation::Read { serializable }, &context.limits.admission);
     let admission = admit(read, &context.published(), limits);
@@ -184,6 +191,9 @@ pub fn probe_read() -> RangeRequest {
 }
 
 fn read_view(context: &Context) -> Result<(), String> {
+    if let Some(time) = context.member.stuck_for().filter(|it| *it >= STUCK_MAX) {
+        return Err(format!("the member has done no work for {time:?}"));
+    }
     context
         .published()
         .view

@@ -1,39 +1,11 @@
 //! Log lines, as other programs read them.
 
-use std::io::{self, Write};
-use std::sync::Arc;
+use std::sync::mpsc::channel;
+use std::time::Duration;
 
 use serde_json::Value;
 
 use super::*;
-
-/// An output whose bytes a test can read.
-#[derive(Clone, Default)]
-struct Captured(Arc<Mutex<Vec<u8>>>);
-
-impl Write for Captured {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.0.lock().extend_from_slice(bytes);
-        Ok(bytes.len())
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
-    }
-}
-
-/// An output that is closed.
-struct Closed;
-
-impl Write for Closed {
-    fn write(&mut self, _: &[u8]) -> io::Result<usize> {
-        Err(io::ErrorKind::BrokenPipe.into())
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Err(io::ErrorKind::BrokenPipe.into())
-    }
-}
 
 fn config(level: LogLevel, format: LogFormat) -> LogConfig {
     LogConfig {
@@ -47,14 +19,15 @@ fn config(level: LogLevel, format: LogFormat) -> LogConfig {
 
 /// The lines that `log` writes.
 fn lines(level: LogLevel, format: LogFormat, log: impl FnOnce()) -> Vec<String> {
-    let captured = Captured::default();
-    let sinks = vec![
-        Sink::Writer(Mutex::new(Box::new(Closed))),
-        Sink::Writer(Mutex::new(Box::new(captured.clone()))),
+    let (sender, written) = channel();
+    let outputs: [Output; 2] = [
+        Box::new(|_| Err(io::ErrorKind::BrokenPipe.into())),
+        Box::new(move |line| sender.send(line.to_vec()).map_err(io::Error::other)),
     ];
-    tracing::subscriber::with_default(subscriber(&config(level, format), sinks).0, log);
-    let bytes = captured.0.lock().clone();
-    String::from_utf8(bytes)
+    let queues = outputs.map(|it| Queue::spawn(|| Ok::<_, ()>(it)).unwrap().0);
+    tracing::subscriber::with_default(subscriber(&config(level, format), queues.to_vec()).0, log);
+    queues[1].flush(Instant::now() + Duration::from_secs(60));
+    String::from_utf8(written.try_iter().flatten().collect())
         .unwrap()
         .lines()
         .map(str::to_owned)
@@ -216,16 +189,13 @@ fn files_are_appended_to_and_a_missing_folder_is_an_error() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("member.log");
     for _ in 0..2 {
-        let sink = Sink::open(&LogOutput::File(path.clone()), None)
-            .ok()
-            .unwrap();
-        let subscriber = subscriber(&config(LogLevel::Info, LogFormat::Json), vec![sink]).0;
-        tracing::subscriber::with_default(subscriber, || tracing::info!("started"));
+        let mut write = open(&LogOutput::File(path.clone()), None).ok().unwrap();
+        write(b"started\n").unwrap();
     }
     assert_eq!(std::fs::read_to_string(&path).unwrap().lines().count(), 2);
 
     let missing = folder.path().join("absent").join("member.log");
-    let error = Sink::open(&LogOutput::File(missing), None)
+    let error = open(&LogOutput::File(missing), None)
         .err()
         .unwrap()
         .to_string();

@@ -19,6 +19,7 @@ use metastore_core::state::published::Published;
 use metastore_core::storage::wal::Record;
 use metastore_disk::data_dir::yielded;
 use metastore_disk::files::RealFiles;
+use tokio::sync::Notify;
 
 use self::call_batch::CallBatch;
 use super::compacted_views::CompactedViews;
@@ -72,6 +73,7 @@ pub(crate) struct Driver {
     pub(crate) membership_log: MembershipLog,
     pub(crate) conflicts: Conflicts,
     pub(crate) troubles: Troubles,
+    pub(crate) condition_changes: Arc<Notify>,
     pub(crate) data_dir: PathBuf,
     pub(crate) group_commit: GroupCommit,
     pub(crate) metrics: MemberMetrics,
@@ -171,14 +173,10 @@ impl Driver {
     fn attributes_published(&mut self) {
         self.has_published_attributes = true;
         tracing::info!("published local member to cluster through raft");
-        self.report_ready();
     }
 
-    /// Reports ready only once this member votes: operators often remove another member next.
-    fn report_ready(&mut self) {
-        if self.has_published_attributes
-            && self.ready.is_some()
-            && self.member.has_finished_joining()
+    fn report_ready(&mut self, published: &Published) {
+        if !published.condition.is_catching_up
             && let Some(ready) = self.ready.take()
         {
             // The start may have stopped waiting.
@@ -316,6 +314,9 @@ impl Driver {
         // The last reference is for the thread that drops views.
         drop(before);
         let replaced = self.published.swap(Arc::clone(&published));
+        if published.condition != replaced.condition {
+            self.condition_changes.notify_one();
+        }
         if let Some(compactions) = &self.compactions
             && published.view.compact_revision() != replaced.view.compact_revision()
         {
@@ -328,7 +329,7 @@ impl Driver {
         // If the dropping thread lags or is gone, the view is dropped here.
         let _ = self.replaced.try_send(replaced);
         self.update_members(&published.members);
-        self.report_ready();
+        self.report_ready(&published);
     }
 
     /// Queues what was collected, and wakes each thread that it concerns once.

@@ -1,9 +1,11 @@
 //! The interface through which other threads call the member and read its published view.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use arc_swap::{ArcSwap, Guard};
 use metastore_core::api::command::Command;
+use metastore_core::api::condition::{ClientPolicy, UNAVAILABLE};
 use metastore_core::api::error::RequestError;
 use metastore_core::api::join::{Answer, Question};
 use metastore_core::api::lease::{LeaseRequestKind, LeaseResponse};
@@ -17,7 +19,7 @@ use metastore_core::raft::PeerMessage;
 use metastore_core::state::StateView;
 use metastore_core::state::published::Published;
 use metastore_core::storage::directories::Directories;
-use tokio::sync::oneshot;
+use tokio::sync::{Notify, oneshot};
 
 use super::lock_call::LockCall;
 use super::pending_calls::{MemberResponse, PendingCall, Token};
@@ -25,6 +27,7 @@ use super::queue::{CallQueue, QueueError};
 use crate::memory::pressure;
 use crate::metrics::{self, PendingProposal, Wait};
 use crate::overload::Call;
+use crate::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use crate::sync::mpsc::Sender;
 
 /// A call to the member thread.
@@ -33,6 +36,8 @@ pub(crate) enum MemberCall {
     Request(Token, ClientRequest),
     /// The Lock or Campaign call with this id has ended.
     LockCallEnded(u64, LockCallEnd),
+    /// The client of this proposal has given up.
+    Cancelled(Token),
     /// Transfer leadership to any member that can take it, because this process is about to end; then send `()`.
     StepDown(Sender<()>),
     /// Send the whole state. A published view lacks the leases.
@@ -84,12 +89,12 @@ impl CallQueue {
 
 impl MemberCall {
     /// Whether the call wakes the member thread during an fsync of the WAL. A proposal has to wait for the fsync
-    /// anyway, and the end of a lock call must not overtake the request that began it.
+    /// anyway, and the end of a call must not overtake the request that began it.
     pub(crate) fn is_urgent(&self) -> bool {
         use ClientRequest::{Lock, Propose};
         !matches!(
             self,
-            Self::Request(_, Propose(_) | Lock(_)) | Self::LockCallEnded(..)
+            Self::Request(_, Propose(_) | Lock(_)) | Self::LockCallEnded(..) | Self::Cancelled(_)
         )
     }
 }
@@ -103,11 +108,42 @@ impl MemberCall {
 pub(crate) struct MemberHandle {
     queue: CallQueue,
     published: Arc<ArcSwap<Published>>,
+    /// See [`Self::stuck_for`]. 0 if it is not stuck.
+    stuck_seconds: Arc<AtomicU64>,
+    condition_changes: Arc<Notify>,
+}
+
+/// Tells the member if the handler of a proposal is dropped before its response.
+struct Cancellation<'a>(&'a CallQueue, Option<Token>);
+
+impl Drop for Cancellation<'_> {
+    fn drop(&mut self) {
+        if let Some(token) = self.1 {
+            // An error means that the member has ended.
+            let _ = self.0.send(MemberCall::Cancelled(token));
+        }
+    }
 }
 
 impl MemberHandle {
     pub(crate) fn new(queue: CallQueue, published: Arc<ArcSwap<Published>>) -> Self {
-        Self { queue, published }
+        Self {
+            queue,
+            published,
+            stuck_seconds: Arc::default(),
+            condition_changes: Arc::default(),
+        }
+    }
+
+    /// `changes` is what the member thread notifies when it has published another condition.
+    pub(crate) fn with_condition_changes(mut self, changes: Arc<Notify>) -> Self {
+        self.condition_changes = changes;
+        self
+    }
+
+    /// Resolves when another condition has been published. Only one task may wait for that.
+    pub(crate) async fn condition_changed(&self) {
+        self.condition_changes.notified().await;
     }
 
     /// Proposes a command and returns its response.
@@ -117,7 +153,10 @@ impl MemberHandle {
         command: Command,
     ) -> Result<CommandResponse, RequestError> {
         let mut pending = PendingProposal::begin(call.and_then(|it| it.rpc.get()));
-        let result = self.request(call, ClientRequest::Propose(command))?.await;
+        let queued = self.enqueue(call, ClientRequest::Propose(command))?;
+        let mut cancellation = Cancellation(&self.queue, Some(queued.token()));
+        let result = queued.response().await;
+        cancellation.1 = None;
         pending.is_applied = is_applied(&result);
         drop(pending);
         match result? {
@@ -237,15 +276,50 @@ impl MemberHandle {
         self.queue.receive_count()
     }
 
+    /// How long the member thread has not stepped, if that is longer than a request timeout. The core cannot report this.
+    pub(crate) fn stuck_for(&self) -> Option<Duration> {
+        Some(Duration::from_secs(self.stuck_seconds.load(Relaxed))).filter(|it| !it.is_zero())
+    }
+
+    pub(crate) fn set_stuck_for(&self, time: Option<Duration>) {
+        self.stuck_seconds
+            .store(time.map_or(0, |it| it.as_secs()), Relaxed);
+    }
+
+    /// Whether the calls that may be passed on to another member are.
+    pub(crate) fn passes_calls_on(&self) -> bool {
+        self.published().condition.clients != ClientPolicy::Serve || self.stuck_for().is_some()
+    }
+
+    /// The same for requests to the lessor. They need neither this member's disk nor its state, but only its leader.
+    pub(crate) fn passes_renewals_on(&self) -> bool {
+        self.passes_calls_on() && (self.published().leader.is_none() || self.stuck_for().is_some())
+    }
+
     fn request(
         &self,
         call: Option<&Arc<Call>>,
         request: ClientRequest,
     ) -> Result<impl Future<Output = MemberResponse> + use<>, RequestError> {
+        self.enqueue(call, request).map(PendingCall::response)
+    }
+
+    fn enqueue(
+        &self,
+        call: Option<&Arc<Call>>,
+        request: ClientRequest,
+    ) -> Result<PendingCall, RequestError> {
+        let is_passed_on = || match request {
+            ClientRequest::Lease(_) => self.passes_renewals_on(),
+            _ => self.passes_calls_on(),
+        };
+        if call.is_some_and(|it| it.may_be_passed_on()) && is_passed_on() {
+            return Err(UNAVAILABLE);
+        }
         let pending = PendingCall::new(call.cloned());
         let call = MemberCall::Request(pending.token(), request);
         match self.queue.try_send(call) {
-            Ok(()) => Ok(pending.response()),
+            Ok(()) => Ok(pending),
             Err(error) => {
                 pending.cancel();
                 Err(match error {

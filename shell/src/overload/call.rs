@@ -68,6 +68,10 @@ pub(crate) struct Call {
     pub(crate) rpc: OnceLock<Rpc>,
     /// Whether the response is gone through twice, because the JSON gateway has to announce its length.
     pub(crate) needs_outline: AtomicBool,
+    /// Whether its client tries another endpoint if it is told so in the right way.
+    may_be_passed_on: AtomicBool,
+    /// Whether it is a watch whose client logs in before it does so.
+    has_token: AtomicBool,
     arrived: Instant,
     /// The client's `grpc-timeout`.
     timeout: Option<Duration>,
@@ -110,6 +114,8 @@ impl Call {
             connection: Arc::clone(connection),
             rpc: OnceLock::new(),
             needs_outline: AtomicBool::new(false),
+            may_be_passed_on: AtomicBool::new(false),
+            has_token: AtomicBool::new(false),
             arrived: Instant::now(),
             timeout,
             metadata_bytes,
@@ -118,6 +124,27 @@ impl Call {
         };
         call.reserve_request(0)?;
         Ok(Arc::new(call))
+    }
+
+    /// Records that the client tries another endpoint if this member passes the call on.
+    pub(crate) fn allow_passing_on(&self, has_token: bool) {
+        self.has_token.store(has_token, Relaxed);
+        self.may_be_passed_on.store(true, Relaxed);
+    }
+
+    pub(crate) fn may_be_passed_on(&self) -> bool {
+        self.may_be_passed_on.load(Relaxed)
+    }
+
+    /// Resolves when this stream has to end, so that its client resumes it elsewhere.
+    pub(crate) fn moving(&self) -> impl Future<Output = ()> + Send + use<> {
+        self.connection.shutdown.moving(match self.kind {
+            _ if !self.may_be_passed_on() => |_| false,
+            CallKind::Unary | CallKind::LongLived => |_| false,
+            CallKind::KeepAlive => |passed| passed.renewals,
+            CallKind::Watch if self.has_token.load(Relaxed) => |passed| passed.watches_with_tokens,
+            CallKind::Watch => |_| true,
+        })
     }
 
     /// The pool that the call is charged to now.

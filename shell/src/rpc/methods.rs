@@ -75,6 +75,8 @@ pub(crate) struct Served {
     pub(crate) without_data: bool,
     /// The member has never caught up with its cluster.
     pub(crate) before_joining: bool,
+    /// Whether the method reads or changes keys, leases or users. A member that is closed refuses it then.
+    pub(crate) shows_keys: bool,
 }
 
 /// What a call of a method may wait for, which decides how it is timed out.
@@ -92,12 +94,13 @@ pub(crate) struct Waits {
 mod columns {
     use super::{Served, Waits};
 
-    pub(super) const USUALLY: Served        = Served { by_learners: false, without_data: false, before_joining: false };
-    pub(super) const BY_LEARNERS: Served    = Served { by_learners: true,  without_data: false, before_joining: false };
-    pub(super) const WITHOUT_DATA: Served   = Served { by_learners: false, without_data: true,  before_joining: false };
-    pub(super) const BEFORE_JOINING: Served = Served { by_learners: false, without_data: true,  before_joining: true };
-    pub(super) const ONCE_JOINED: Served    = Served { by_learners: true,  without_data: true,  before_joining: false };
-    pub(super) const ALWAYS: Served         = Served { by_learners: true,  without_data: true,  before_joining: true };
+    pub(super) const USUALLY: Served        = Served { by_learners: false, without_data: false, before_joining: false, shows_keys: true };
+    pub(super) const BY_LEARNERS: Served    = Served { by_learners: true,  without_data: false, before_joining: false, shows_keys: true };
+    pub(super) const WITHOUT_DATA: Served   = Served { by_learners: false, without_data: true,  before_joining: false, shows_keys: false };
+    pub(super) const BEFORE_JOINING: Served = Served { by_learners: false, without_data: true,  before_joining: true,  shows_keys: false };
+    pub(super) const ONCE_JOINED: Served    = Served { by_learners: true,  without_data: true,  before_joining: false, shows_keys: false };
+    pub(super) const FOR_RESCUE: Served     = Served { by_learners: true,  without_data: true,  before_joining: false, shows_keys: true };
+    pub(super) const ALWAYS: Served         = Served { by_learners: true,  without_data: true,  before_joining: true,  shows_keys: false };
 
     pub(super) const BRIEF: Waits            = Waits { for_write_permit: false, for_other_clients: false, forever: false };
     pub(super) const WRITE: Waits            = Waits { for_write_permit: true,  for_other_clients: false, forever: false };
@@ -182,13 +185,13 @@ pub static METHODS: &[Method] = &[
     row("/metastorepb.Batch/BatchPut", &["batch/put"], Batch, Unary, USUALLY, WRITE, Handler("what each put needs")),
     row("/metastorepb.Batch/BatchDelete", &["batch/delete"], Batch, Unary, USUALLY, WRITE, Handler("what each delete needs")),
     row("/metastorepb.Admin/Overview", &["admin/overview"], Admin, Unary, ONCE_JOINED, BRIEF, Root),
-    row("/metastorepb.Admin/ListKeys", &["admin/keys"], Admin, Unary, ONCE_JOINED, BRIEF, Root),
-    row("/metastorepb.Admin/KeyHistory", &["admin/history"], Admin, Unary, ONCE_JOINED, BRIEF, Root),
-    row("/metastorepb.Admin/SpaceHistory", &["admin/space"], Admin, Unary, ONCE_JOINED, BRIEF, Root),
+    row("/metastorepb.Admin/ListKeys", &["admin/keys"], Admin, Unary, FOR_RESCUE, BRIEF, Root),
+    row("/metastorepb.Admin/KeyHistory", &["admin/history"], Admin, Unary, FOR_RESCUE, BRIEF, Root),
+    row("/metastorepb.Admin/SpaceHistory", &["admin/space"], Admin, Unary, FOR_RESCUE, BRIEF, Root),
     row("/metastorepb.Admin/Load", &["admin/load"], Admin, Unary, ONCE_JOINED, BRIEF, Root),
-    row("/metastorepb.Admin/ListWatchers", &["admin/watchers"], Admin, Unary, ONCE_JOINED, BRIEF, Root),
-    row("/metastorepb.Admin/ListLeases", &["admin/leases"], Admin, Unary, ONCE_JOINED, BRIEF, Root),
-    row("/metastorepb.Admin/ListAccesses", &["admin/accesses"], Admin, Unary, ONCE_JOINED, BRIEF, Root),
+    row("/metastorepb.Admin/ListWatchers", &["admin/watchers"], Admin, Unary, FOR_RESCUE, BRIEF, Root),
+    row("/metastorepb.Admin/ListLeases", &["admin/leases"], Admin, Unary, FOR_RESCUE, BRIEF, Root),
+    row("/metastorepb.Admin/ListAccesses", &["admin/accesses"], Admin, Unary, FOR_RESCUE, BRIEF, Root),
     row("/metastorepb.Admin/SetQuotas", &["admin/quotas"], Admin, Unary, ONCE_JOINED, BRIEF, Root),
     row("/metastorepb.Admin/Drain", &["admin/drain"], Admin, Unary, ONCE_JOINED, BRIEF, Root),
     row("/metastorepb.Admin/Rebalance", &["admin/rebalance"], Admin, Unary, ONCE_JOINED, BRIEF, Root),

@@ -87,8 +87,10 @@ pub(crate) fn not_supported_for_learner() -> Status {
 
 /// This member knows no leader.
 pub(crate) fn no_leader() -> Status {
-    Status::unavailable("etcdserver: no leader")
+    Status::unavailable(NO_LEADER)
 }
+
+pub(crate) const NO_LEADER: &str = "etcdserver: no leader";
 
 /// The server is shutting down.
 pub(crate) fn server_stopped() -> Status {

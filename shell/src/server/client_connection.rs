@@ -21,8 +21,9 @@ use tokio_util::either::Either;
 use super::connections::{AcceptedConnection, ConnectionOptions, stopped};
 use super::early_resets::EarlyResets;
 use super::router::Router;
-use super::{http2, one_chunk};
+use super::{condition_monitor, http2, one_chunk};
 use crate::auth::ConnectionAuth;
+use crate::clients::{Clients, Refusal};
 use crate::config::Side;
 use crate::dispatch::Dispatcher;
 use crate::http::Client;
@@ -40,13 +41,31 @@ use crate::transport::write_buffer::BufferedSocket;
 /// How long a client of the health check may take for a request, or between two.
 const HEALTH_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long a draining member waits for the first request on a new connection of HTTP/2.
+/// How long a member that refuses clients waits for the first request on a new connection of HTTP/2.
 const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_millis(250);
+
+/// How long a connection is held. The libraries of gRPC give up an attempt after that time anyway.
+const HOLD_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// How long streams may take to end when the server stops. Unary calls get a request timeout more, as in etcd.
 const STREAMS_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(super) async fn serve(
+    accepted: AcceptedConnection,
+    dispatcher: Arc<Dispatcher>,
+    options: ConnectionOptions,
+    stopping: watch::Receiver<bool>,
+) {
+    let eviction = accepted.eviction.clone();
+    // This tells the listener that the connection has ended.
+    let _ended = eviction.drop_guard_ref();
+    tokio::select! {
+        () = serve_to_end(accepted, dispatcher, options, stopping) => {}
+        () = eviction.cancelled() => {}
+    }
+}
+
+async fn serve_to_end(
     accepted: AcceptedConnection,
     dispatcher: Arc<Dispatcher>,
     options: ConnectionOptions,
@@ -175,15 +194,25 @@ async fn serve_requests(
         return Ok(serve_http1(socket, router, stopped(stopping)).await?);
     }
     let clients = &router.client.dispatcher.admin.clients;
-    if is_http2 && clients.drain().is_some() {
+    if is_http2 && let Some(refusal) = clients.refusal() {
         // The libraries of gRPC wait for the settings of a server before they use a connection. Without them they take
         // this member for stopped, and fail no call. Others, such as browsers and probes, do not wait, and are served.
-        tokio::time::timeout(FIRST_REQUEST_TIMEOUT, socket.wait_for_first_request()).await??;
+        let timeout = match refusal {
+            Refusal::Close => FIRST_REQUEST_TIMEOUT,
+            Refusal::Hold => HOLD_TIMEOUT,
+        };
+        tokio::time::timeout(timeout, socket.wait_for_first_request(reopened(clients))).await??;
     }
     let _registration = clients.register(&router.load);
     match is_http2 {
         true => http2::serve(socket, router, options).await,
         false => Ok(serve_http1(socket, router, router.load.shutdown.closing()).await?),
+    }
+}
+
+async fn reopened(clients: &Clients) {
+    while clients.refusal().is_some() {
+        tokio::time::sleep(condition_monitor::POLL_INTERVAL).await;
     }
 }
 

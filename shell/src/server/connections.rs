@@ -1,6 +1,7 @@
 //! The connection threads, which serve clients. Each thread has a single-threaded runtime, and a connection stays on
 //! its thread.
 
+use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
 use std::thread::{self, JoinHandle};
@@ -8,8 +9,9 @@ use std::time::Duration;
 
 use futures_util::{FutureExt, future};
 use tokio::runtime::{Builder, Handle, Runtime};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
-use tokio::time::Instant;
+use tokio::sync::{AcquireError, OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
+use tokio::time::{Instant, timeout_at};
+use tokio_util::sync::CancellationToken;
 
 use super::client_connection::serve;
 use super::{take_over, tasks};
@@ -72,6 +74,9 @@ pub(super) struct Connections {
 
 /// Accepted connections that may wait for their thread.
 const ACCEPTED_MAX: usize = 1024;
+
+/// A connection for health checks has its permit for at least this long.
+const HEALTH_TURN: Duration = Duration::from_millis(500);
 
 /// A task that the member thread has woken runs after at most this many others. With tokio's default of 31, the response to
 /// a write waits for that many slices of busy watch streams.
@@ -156,6 +161,8 @@ pub(super) struct AcceptedConnection {
     pub(super) protocols: Protocols,
     /// Counts the connection until it ends.
     pub(super) permit: OwnedSemaphorePermit,
+    /// Ends a connection for health checks whose permit another one needs.
+    pub(super) eviction: CancellationToken,
 }
 
 /// The listeners, and the threads that get their connections.
@@ -259,7 +266,7 @@ async fn accept(
         Ok(listener) => listener,
         Err(error) => return tracing::error!(error = %error, "cannot accept connections"),
     };
-    let mut log_limit = LogRateLimit::default();
+    let (mut log_limit, mut evictable) = (LogRateLimit::default(), VecDeque::new());
     for thread in threads.iter().cycle() {
         let accepted = async {
             let socket = socket::detach(listener.accept().await?)?;
@@ -269,11 +276,16 @@ async fn accept(
                     "reached the limit on client connections; new ones wait until one is closed"
                 );
             }
-            let permit = Arc::clone(&permits).acquire_owned().await;
+            let permit = acquire(&permits, &mut evictable).await;
+            let eviction = CancellationToken::new();
+            if protocols == Protocols::HealthOnly {
+                evictable.push_back((Instant::now(), eviction.clone()));
+            }
             Ok::<_, io::Error>(AcceptedConnection {
                 socket,
                 protocols,
                 encryption,
+                eviction,
                 // The semaphore is never closed, so this is no error.
                 permit: permit.map_err(io::Error::other)?,
             })
@@ -295,4 +307,21 @@ async fn accept(
             }
         }
     }
+}
+
+/// Waits for a permit, and ends the oldest of the `evictable` connections if there is none. Otherwise a few scrapers that keep
+/// their connections, or that hang, would lock out the liveness probe.
+async fn acquire(
+    permits: &Arc<Semaphore>,
+    evictable: &mut VecDeque<(Instant, CancellationToken)>,
+) -> Result<OwnedSemaphorePermit, AcquireError> {
+    evictable.retain(|(_, eviction)| !eviction.is_cancelled());
+    let mut permit = std::pin::pin!(Arc::clone(permits).acquire_owned());
+    if let Some((since, oldest)) = evictable.front() {
+        match timeout_at(*since + HEALTH_TURN, &mut permit).await {
+            Ok(permit) => return permit,
+            Err(_) => oldest.cancel(),
+        }
+    }
+    permit.await
 }

@@ -81,9 +81,9 @@ pub(super) async fn serve(
                 let mut request = request.map(Http2Body::new);
                 match router.take_direct(&route, &mut request) {
                     Ok(Some(mut direct)) => direct_calls.push(async move {
-                        let arrived = direct.call.arrived();
+                        let (arrived, may_write) = (direct.call.arrived(), direct.may_write());
                         let serving = pin!(router.serve_direct(&mut direct));
-                        let served = unless_reset(&mut sender, serving).await;
+                        let served = unless_reset(&mut sender, serving, may_write).await;
                         match served.and_then(|it| send_served(sender, it)) {
                             Ok(()) => resets.responded(),
                             Err(_) => resets.reset(Some(arrived)),

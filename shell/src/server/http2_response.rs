@@ -35,13 +35,23 @@ static TRAILERS: LazyLock<HeaderMap> = LazyLock::new(|| {
 });
 
 /// Waits for a handler, unless the client resets the stream first.
+///
+/// A handler that `may_write` does not run after the reset. A member that wakes from a pause reads calls together with their
+/// resets, and their clients may have written newer values since.
 pub(super) fn unless_reset<F: Future>(
     sender: &mut SendResponse<Chunk>,
     mut handler: Pin<&mut F>,
+    may_write: bool,
 ) -> impl Future<Output = Result<F::Output, Error>> {
-    poll_fn(move |cx| match handler.as_mut().poll(cx) {
-        Poll::Ready(response) => Poll::Ready(Ok(response)),
-        Poll::Pending => sender.poll_reset(cx).map(|reason| Err(reason?.into())),
+    poll_fn(move |cx| {
+        if !may_write && let Poll::Ready(response) = handler.as_mut().poll(cx) {
+            return Poll::Ready(Ok(response));
+        }
+        match sender.poll_reset(cx) {
+            Poll::Ready(reason) => Poll::Ready(Err(reason?.into())),
+            Poll::Pending if may_write => handler.as_mut().poll(cx).map(Ok),
+            Poll::Pending => Poll::Pending,
+        }
     })
 }
 

@@ -10,7 +10,6 @@ use metastore_disk::data_dir::MemberIdentity;
 use super::connections::ThreadQueues;
 use super::root_user::RootUser;
 use super::{Shared, StartError, Stopped, membership_monitor};
-use crate::backup::PendingReadiness;
 use crate::config::Config;
 use crate::logging::rate_limit::LogRateLimit;
 use crate::member::driver::Readiness;
@@ -44,7 +43,7 @@ pub(super) fn wait_until_voting(
             .any(|it| it.id == member_id && !it.is_learner)
     };
     let votes = |it: &Published| {
-        it.has_yielded
+        it.condition.has_yielded
             || lists(&it.members) && (it.leader.is_none() || lists(&it.committed_members))
     };
     let mut next_report = Instant::now() + READY_TIMEOUT;
@@ -105,30 +104,29 @@ fn wait_for_auth(
     Ok(())
 }
 
-/// Waits for auth, and then for a while until the member is ready. Gives `readiness` back if it is not.
+/// Waits for auth, and then for a while until the member is ready.
 pub(super) fn wait_until_ready(
     config: &Config,
     member: &MemberHandle,
-    readiness: Receiver<Readiness>,
+    readiness: &Receiver<Readiness>,
     queues: &[ThreadQueues],
     stopped: &Receiver<Stopped>,
-) -> Result<PendingReadiness, StartError> {
+) -> Result<(), StartError> {
     wait_for_auth(config, member, queues, stopped)?;
-    let unready = match readiness.recv_timeout(READY_TIMEOUT) {
-        Ok(_) => None,
+    match readiness.recv_timeout(READY_TIMEOUT) {
+        Ok(_) => {}
         Err(RecvTimeoutError::Timeout) => {
             tracing::warn!(
                 waited = ?READY_TIMEOUT,
                 "this member has not joined a leader yet; serving only requests that need no leader"
             );
-            Some(readiness)
         }
         Err(RecvTimeoutError::Disconnected) => return Err(first_failure(stopped)),
-    };
+    }
     if let Some(warning) = config.exposure(member.published().auth.is_enabled()) {
         tracing::warn!("{warning}");
     }
-    Ok(unready)
+    Ok(())
 }
 
 pub(super) fn first_failure(stopped: &Receiver<Stopped>) -> StartError {

@@ -48,6 +48,12 @@ pub(super) struct DirectCall {
     message: DirectMessage,
 }
 
+impl DirectCall {
+    pub(super) fn may_write(&self) -> bool {
+        self.handler != Direct::Range
+    }
+}
+
 /// Why a request is refused by its headers alone.
 #[derive(Clone, Copy)]
 enum Rejection {
@@ -157,7 +163,9 @@ impl Router {
                 direct.call.rpc.get().inspect(|it| it.sent(bytes));
                 return Served::Streamed(pieces, Arc::clone(&direct.call));
             }
-            Err(status) => Err(status),
+            Err(status) => Err(Box::pin(admission::pass_on(&direct.call, &status))
+                .await
+                .unwrap_or(status)),
         };
         if let Some(rpc) = direct.call.rpc.get() {
             if let Ok(message) = &handled {
@@ -241,7 +249,11 @@ impl Router {
             (Err(_), ..) => without_body(StatusCode::TOO_MANY_REQUESTS),
             (Ok(call), true, Protocols::All | Protocols::GrpcOnly) => {
                 let served = self.serve_grpc(call, route.method, request).await;
-                served.unwrap_or_else(Status::into_http)
+                let response = served.unwrap_or_else(Status::into_http);
+                match response.headers().contains_key(Status::GRPC_MESSAGE) {
+                    true => Box::pin(pass_on(call, response)).await,
+                    false => response,
+                }
             }
             (Ok(call), false, Protocols::All | Protocols::HttpOnly) => {
                 Box::pin(plain_http::serve(client, call, request)).await
@@ -258,6 +270,15 @@ impl Router {
         };
         ResponseBody::wrap(response, route.call.ok(), route.is_grpc)
     }
+}
+
+/// Replaces the response to a failed call if [`admission::pass_on`] does.
+async fn pass_on(call: &Call, response: Response<Body>) -> Response<Body> {
+    let Some(failure) = Status::from_header_map(response.headers()) else {
+        return response;
+    };
+    let passed_on = admission::pass_on(call, &failure).await;
+    passed_on.map_or(response, Status::into_http)
 }
 
 fn without_body(status: StatusCode) -> Response<Body> {

@@ -5,9 +5,10 @@ use std::time::Duration;
 
 use metastore_core::member::Input;
 
+use super::condition_monitor;
 use super::connections::ConnectionOptions;
-
 use crate::admin::{certificates, peer_queries, space};
+use crate::admission::Context;
 use crate::config::Console;
 use crate::dispatch::Dispatcher;
 use crate::member::pending_calls::{self, ResponseQueue};
@@ -54,6 +55,10 @@ pub(super) fn spawn_for_watches(
 pub(super) fn spawn_once(dispatcher: &Dispatcher) {
     let Dispatcher { context, admin, .. } = dispatcher;
     let member = || context.member.clone();
+    tokio::spawn(condition_monitor::run(
+        Context::clone(context),
+        admin.clients.clone(),
+    ));
     tokio::spawn(peer_queries::serve(Arc::clone(admin)));
     tokio::spawn(Arc::clone(&admin.counters).sample(member()));
     tokio::spawn(certificates::monitor(Arc::clone(admin)));

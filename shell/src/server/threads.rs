@@ -1,6 +1,6 @@
 //! Spawns the threads of the server, except the connection threads.
 
-use std::io::{self, Write};
+use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -15,7 +15,7 @@ use metastore_core::survey::joiner::Owner;
 use metastore_disk::files::Files;
 use metastore_disk::store::StoreFiles;
 use metastore_disk::wal_file::Wal;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 
 use super::Stopped;
 use super::connections::ThreadQueues;
@@ -27,6 +27,7 @@ use crate::disk::read_threads::ReadThreads;
 use crate::disk::segment_thread::SegmentThread;
 use crate::disk::troubles::Troubles;
 use crate::disk::wal_thread::{WalLimits, WalOp, WalThread};
+use crate::logging;
 use crate::member::compacted_views::CompactedViews;
 use crate::member::compaction_hashes::CompactionHasher;
 use crate::member::conflicts::Conflicts;
@@ -50,9 +51,6 @@ mod interleavings;
 const DROP_BATCH: u32 = 8;
 const DROP_PAUSE_MIN: Duration = Duration::from_millis(5);
 const DROP_PAUSE_MAX: Duration = Duration::from_millis(80);
-
-/// How long a process that ends at once waits until its last message is written.
-const LAST_WORDS_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// Logged when this member was removed.
 pub(super) const REMOVED: &str = "the member has been permanently removed from the cluster; to bring it back, run `member add` \
@@ -123,15 +121,19 @@ pub(super) struct MemberThread {
     pub(super) membership_log: MembershipLog,
     pub(super) conflicts: Conflicts,
     pub(super) troubles: Troubles,
+    pub(super) condition_changes: Arc<Notify>,
     pub(super) data_dir: PathBuf,
     pub(super) ready: SyncSender<Readiness>,
 }
 
 impl MemberThread {
-    pub(super) fn start_on(self, thread: &PeerThread, stopped: Sender<Stopped>) {
+    /// Returns what the member notifies when it has published another condition.
+    pub(super) fn start_on(self, thread: &PeerThread, stopped: Sender<Stopped>) -> Arc<Notify> {
+        let changes = Arc::clone(&self.condition_changes);
         thread.run_member(Box::new(|| {
             Box::pin(self.run_and_report(EventLoop::default(), stopped))
         }));
+        changes
     }
 
     async fn run_and_report(self, waiter: impl Waiter, stopped: Sender<Stopped>) {
@@ -189,6 +191,7 @@ impl MemberThread {
             membership_log: self.membership_log,
             conflicts: self.conflicts,
             troubles: self.troubles,
+            condition_changes: self.condition_changes,
             data_dir: self.data_dir,
             group_commit: GroupCommit::new(self.origin),
             compaction_hasher: self.compaction_hasher,
@@ -345,18 +348,9 @@ pub(super) fn spawn_signals(stopped: Sender<Stopped>) -> io::Result<Arc<AtomicBo
 
 /// Ends the process by this signal, as if the signal had no handler.
 fn end_at_once(signal: i32) -> ! {
-    let (written, is_written) = channel();
-    // Standard error may be a file on a disk that hangs, so the message is written on another thread.
-    let _ = thread::Builder::new()
-        .name("last-words".into())
-        .spawn(move || {
-            let _ = writeln!(
-                io::stderr(),
-                "metastore: received signal {signal} while starting or shutting down; ending at once"
-            );
-            let _ = written.send(());
-        });
-    let _ = is_written.recv_timeout(LAST_WORDS_TIMEOUT);
+    logging::last_words(&format!(
+        "received signal {signal} while starting or shutting down; ending at once"
+    ));
     let _ = signals::end_by(signal);
     std::process::exit(128 + signal)
 }

@@ -2,8 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
+use std::sync::Arc;
+use std::time::Duration;
 
-use futures_util::{Stream, StreamExt, stream};
+use futures_util::{Stream, stream};
+use metastore_core::api::condition::Corruption;
 use metastore_proto::health::health_check_response::ServingStatus;
 use metastore_proto::health::health_server::Health;
 use metastore_proto::health::{
@@ -12,11 +15,23 @@ use metastore_proto::health::{
 use tonic::{Request, Response, Status};
 
 use super::until_stopped::until_stopped;
-use crate::admission::AdmittedRequest;
+use crate::admission::{AdmittedRequest, Context};
 
-/// The service. Clients can connect only while the server serves, so the status is always the same.
+/// How often a stream looks for a change.
+const WATCH_INTERVAL: Duration = Duration::from_millis(250);
+
+/// The service.
 pub(crate) struct HealthService {
     pub(crate) request: AdmittedRequest,
+}
+
+/// Clients make no calls to a member that does not serve. So one that is merely without a quorum serves, as in etcd.
+fn serving_status(context: &Context) -> ServingStatus {
+    let condition = context.published().condition;
+    match condition.is_closed() || condition.corruption == Corruption::Confirmed {
+        true => ServingStatus::NotServing,
+        false => ServingStatus::Serving,
+    }
 }
 
 fn response(status: ServingStatus) -> HealthCheckResponse {
@@ -32,7 +47,9 @@ impl Health for HealthService {
         request: Request<HealthCheckRequest>,
     ) -> Result<Response<HealthCheckResponse>, Status> {
         if request.into_inner().service.is_empty() {
-            Ok(Response::new(response(ServingStatus::Serving)))
+            Ok(Response::new(response(serving_status(
+                &self.request.context,
+            ))))
         } else {
             Err(Status::not_found("unknown service"))
         }
@@ -42,7 +59,10 @@ impl Health for HealthService {
         &self,
         _: Request<HealthListRequest>,
     ) -> Result<Response<HealthListResponse>, Status> {
-        let statuses = BTreeMap::from([(String::new(), response(ServingStatus::Serving))]);
+        let statuses = BTreeMap::from([(
+            String::new(),
+            response(serving_status(&self.request.context)),
+        )]);
         Ok(Response::new(HealthListResponse { statuses }))
     }
 
@@ -53,13 +73,19 @@ impl Health for HealthService {
         request: Request<HealthCheckRequest>,
     ) -> Result<Response<Self::WatchStream>, Status> {
         let known = request.into_inner().service.is_empty();
-        let status = if known {
-            ServingStatus::Serving
-        } else {
-            ServingStatus::ServiceUnknown
-        };
-        // The status never changes, so the stream has one response and stays open.
-        let statuses = stream::once(async move { Ok(response(status)) }).chain(stream::pending());
+        let context = Arc::clone(&self.request.context);
+        let statuses = stream::unfold((context, None), move |(context, sent)| async move {
+            loop {
+                let status = match known {
+                    true => serving_status(&context),
+                    false => ServingStatus::ServiceUnknown,
+                };
+                if sent != Some(status) {
+                    return Some((Ok(response(status)), (context, Some(status))));
+                }
+                tokio::time::sleep(WATCH_INTERVAL).await;
+            }
+        });
         Ok(Response::new(Box::pin(until_stopped(
             &self.request.call,
             statuses,

@@ -20,7 +20,7 @@ pub(super) fn until_stopped<T, S>(
 where
     S: Stream<Item = Result<T, Status>> + Send,
 {
-    let moving = Box::pin(call.connection.shutdown.moving());
+    let moving = Box::pin(call.moving());
     let mut stopped = Box::pin(select(Box::pin(watch_streams::stopped()), moving));
     let mut items = Box::pin(items);
     stream::poll_fn(move |cx| {

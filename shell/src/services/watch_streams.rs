@@ -13,7 +13,7 @@ use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use metastore_core::api::auth::Caller;
-use metastore_core::api::error::RequestError;
+use metastore_core::api::condition::Corruption;
 use metastore_core::api::key::KeyRange;
 use metastore_core::state::published::Published;
 use metastore_core::watch::{HubConfig, Response, StreamEnd, StreamKey, ViewSource, WatchStreams};
@@ -284,7 +284,9 @@ impl ThreadWatches {
 
     /// Handles new views and timeouts. The streams of a member that is corrupt or has yielded end.
     fn poll(&mut self) {
-        let ends = |it: &Published| it.has_yielded || it.rejection == Some(RequestError::Corrupt);
+        let ends = |it: &Published| {
+            it.condition.has_yielded || it.condition.corruption == Corruption::Confirmed
+        };
         if ends(&self.streams.source().newest()) {
             self.streams.end();
         }

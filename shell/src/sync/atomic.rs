@@ -30,7 +30,7 @@ macro_rules! operations {
 
 operations!(AtomicBool, bool, store -> ());
 operations!(AtomicU8, u8, store -> (), swap -> u8);
-operations!(AtomicU64, u64, fetch_add -> u64);
+operations!(AtomicU64, u64, store -> (), fetch_add -> u64);
 operations!(AtomicUsize, usize, store -> (), fetch_add -> usize, fetch_sub -> usize);
 
 impl<A> Atomic<A> {

@@ -8,10 +8,20 @@ use tokio::sync::watch;
 /// The time between the steps, in which a client learns not to use the connection for the new streams.
 const NOTICE: Duration = Duration::from_millis(100);
 
+/// The streams that a sick member ends, beside the watches of clients that do not log in.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct PassedStreams {
+    pub(crate) renewals: bool,
+    /// Such a client logs in before it resumes. With a single endpoint it thus resumes only when the member has recovered, and
+    /// its revision may be compacted by then. So these watches sit out a short trouble.
+    pub(crate) watches_with_tokens: bool,
+}
+
 #[derive(Default)]
 pub(crate) struct GracefulShutdown {
     closing: watch::Sender<bool>,
     moving: watch::Sender<bool>,
+    passing_on: watch::Sender<PassedStreams>,
 }
 
 impl GracefulShutdown {
@@ -32,6 +42,11 @@ impl GracefulShutdown {
         self.moving.send_modify(|_| ());
     }
 
+    /// Like [`Self::move_streams`], but only for the streams whose client is known to resume them.
+    pub(crate) fn pass_streams_on(&self, streams: PassedStreams) {
+        self.passing_on.send_replace(streams);
+    }
+
     pub(crate) fn has_begun(&self) -> bool {
         *self.closing.borrow()
     }
@@ -42,12 +57,22 @@ impl GracefulShutdown {
     }
 
     /// Resolves at the second step. Every stream that can move to another connection waits for this.
-    pub(crate) fn moving(&self) -> impl Future<Output = ()> + Send + use<> {
-        let mut moving = self.moving.subscribe();
+    /// It also resolves when streams are passed on, if `is_among` holds for them.
+    pub(crate) fn moving(
+        &self,
+        is_among: fn(PassedStreams) -> bool,
+    ) -> impl Future<Output = ()> + Send + use<> {
+        let (mut moving, mut passing_on) = (self.moving.subscribe(), self.passing_on.subscribe());
         async move {
+            let passed_on = async {
+                while passing_on.changed().await.is_ok() && !is_among(*passing_on.borrow()) {}
+            };
             if !*moving.borrow() {
                 // An error means that the connection is gone.
-                let _ = moving.changed().await;
+                tokio::select! {
+                    _ = moving.changed() => {}
+                    () = passed_on => {}
+                }
             }
         }
     }

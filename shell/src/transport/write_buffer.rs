@@ -150,26 +150,30 @@ impl BufferedSocket {
         Ok(socket.preface.is_http2())
     }
 
-    /// Waits until the client starts a request, without sending it anything. Call it after [`Self::begins_with_http2`].
-    /// The socket is unusable if this fails or is cancelled.
-    pub(crate) async fn wait_for_first_request(&mut self) -> io::Result<()> {
+    /// Waits until the client starts a request or `until` resolves, without sending the client anything. Call it after
+    /// [`Self::begins_with_http2`]. The socket is unusable if this fails or is cancelled.
+    pub(crate) async fn wait_for_first_request(
+        &mut self,
+        until: impl Future<Output = ()>,
+    ) -> io::Result<()> {
         let (mut read, mut frame) = (Vec::new(), HTTP2_PREFACE.len());
-        while frame < READ_BYTES {
+        let mut until = std::pin::pin!(until);
+        loop {
             match read.get(frame..).and_then(FrameHeader::read) {
-                Some(FrameHeader { kind: HEADERS, .. }) => {
-                    let mut socket = self.0.lock();
-                    socket.scanned = [&read[..], &socket.scanned].concat().into();
-                    return Ok(());
-                }
+                _ if frame >= READ_BYTES => return Err(io::ErrorKind::UnexpectedEof.into()),
+                Some(FrameHeader { kind: HEADERS, .. }) => break,
                 Some(header) => frame += FRAME_HEADER_BYTES + header.length,
-                _ => {
-                    if self.read_buf(&mut read).await? == 0 {
-                        break;
-                    }
-                }
+                None => tokio::select! {
+                    count = self.read_buf(&mut read) => if count? == 0 {
+                        return Err(io::ErrorKind::UnexpectedEof.into());
+                    },
+                    () = &mut until => break,
+                },
             }
         }
-        Err(io::ErrorKind::UnexpectedEof.into())
+        let mut socket = self.0.lock();
+        socket.scanned = [&read[..], &socket.scanned].concat().into();
+        Ok(())
     }
 
     /// Ends the output, and discards the input until the client closes the connection, or for [`LINGER_MAX`].

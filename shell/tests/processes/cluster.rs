@@ -11,4 +11,5 @@ mod membership;
 mod no_leader;
 mod one_cluster;
 mod peer_port;
+mod sick_member;
 mod tunnels;

@@ -276,7 +276,7 @@ impl Machines<'_> {
         let (wakes_at, published) = (member.poll_timeout(), member.published());
         let mut members = published.committed_members.iter();
         let votes = members.any(|it| it.id == member.id() && !it.is_learner && !it.name.is_empty());
-        let has_yielded = published.has_yielded;
+        let has_yielded = published.condition.has_yielded;
         let process = machine.process.as_mut().expect("it has made a step");
         process.wakes_at = wakes_at;
         process.serves_clients |=

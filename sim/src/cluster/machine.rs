@@ -98,7 +98,7 @@ pub(super) async fn watch(cluster: Rc<Cluster>, process: Rc<Process>, memory: Me
                 .chain(begun)
                 .for_each(|it| process.inbox.push(Call::Disk(it)));
         }
-        let has_dropped_out = process.published.borrow().has_dropped_out;
+        let has_dropped_out = process.published.borrow().condition.has_dropped_out;
         cluster
             .sometimes
             .saw_if(has_dropped_out, Situation::DroppedOut);

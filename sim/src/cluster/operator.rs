@@ -98,7 +98,7 @@ impl Cluster {
     pub(super) fn is_held_back(&self, process: &Process) -> bool {
         let view = process.published.borrow();
         let mut learners = view.members.iter().filter(|it| it.is_learner);
-        view.has_dropped_out
+        view.condition.has_dropped_out
             || view.trouble.is_some()
                 && self.world.auto_promote_learners > 0
                 && learners.any(|it| it.id == process.id)

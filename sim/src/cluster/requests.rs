@@ -165,7 +165,7 @@ fn enqueue(
             .push(Ending::Refused(RequestError::Membership(error)));
     } else if let Some(request) = cluster_request(op) {
         batch.request(token, request);
-    } else if let Some(rejection) = process.published.borrow().rejection.clone() {
+    } else if let Some(rejection) = process.published.borrow().condition.rejection() {
         return pending.answer.push(Ending::Refused(rejection));
     } else if skips_read_index(cluster, process, op) {
         let ending = read(process, op);

@@ -31,7 +31,7 @@ impl Reports {
             (
                 raft,
                 it.reads_need_no_quorum,
-                (it.wal_stalled_for, it.trouble, it.has_dropped_out),
+                (it.wal_stalled_for, it.trouble, it.condition),
                 it.bytes_in_use,
                 (it.view.released_bytes(), it.released_bytes_min),
             )
@@ -44,8 +44,7 @@ impl Reports {
                     .map(|it| needs_files([it]))
                     .ne(old.view.held().map(|it| needs_files([it])))
         };
-        let is_new = status(new) != status(old)
-            || (&new.rejection, &new.members) != (&old.rejection, &old.members);
+        let is_new = status(new) != status(old) || new.members != old.members;
         ensure!(
             is_new
                 || std::mem::take(&mut self.has_loaded)
@@ -58,7 +57,7 @@ impl Reports {
             "members is not sorted by id: {:?}",
             new.members
         );
-        let is_explained = match new.rejection {
+        let is_explained = match new.condition.rejection() {
             Some(RequestError::Corrupt) => self.corruption == Some(true),
             Some(_) => new.leader.is_none(),
             None => self.corruption != Some(true),
@@ -66,7 +65,7 @@ impl Reports {
         ensure!(
             is_explained,
             "rejection is {:?} under the leader {:?}",
-            new.rejection,
+            new.condition.rejection(),
             new.leader
         );
         ensure!(

@@ -63,7 +63,7 @@ impl Requests {
         } = step;
         let (is_expired, is_stalled) = (
             waited >= config.request_timeout,
-            published.wal_stalled_for.is_some() || published.has_dropped_out,
+            published.wal_stalled_for.is_some() || published.condition.has_dropped_out,
         );
         match (request, error) {
             (TransferLeader(to), None) => published.leader == Some(*to),

@@ -145,7 +145,7 @@ impl Monitor for WalStall {
                 self.proposals.retain(|it| it != token);
                 let is_rejected = matches!(result, Err(RequestError::NotLeader { .. }));
                 ensure!(
-                    self.rejects || step.published.has_dropped_out || !is_rejected,
+                    self.rejects || step.published.condition.has_dropped_out || !is_rejected,
                     "it turns a write away after its WAL has waited only {:?}",
                     self.waited(step)
                 );

@@ -194,12 +194,10 @@ impl Reference {
             term: _,
             leader: _,
             reads_need_no_quorum: _,
-            rejection: _,
-            has_yielded: _,
+            condition: _,
             wal_stalled_for: _,
             members: _,
             trouble: _,
-            has_dropped_out: _,
             released_bytes_min: _,
         } = published;
         let Some(super::Step { state, model, .. }) = self.step(*applied).filter(|_| *applied > 0)

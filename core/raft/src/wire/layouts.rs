@@ -188,6 +188,13 @@ fn layout_of_forwarded_requests() {
     assert_eq!(hex(&Forwarded::LeadershipOffer { term: 5 }), "0d05");
     assert_eq!(hex(&Forwarded::LeadershipAccepted { term: 5 }), "0e05");
     assert_eq!(hex(&Forwarded::WalStalled { term: 5 }), "0f05");
+    let (asked_at, others_serve) = (std::time::Duration::new(2, 3), true);
+    assert_eq!(hex(&Forwarded::Inquiry { asked_at }), "100203");
+    let answer = Forwarded::InquiryAnswer {
+        asked_at,
+        others_serve,
+    };
+    assert_eq!(hex(&answer), "11020301");
     let change = Forwarded::Change {
         term: 5,
         change: MembershipChange::Promote { id: 2 },

@@ -113,6 +113,11 @@ impl AttributePublisher {
         self.retry_at = (!is_applied).then_some(cx.now + RETRY_PAUSE);
     }
 
+    /// Whether the cluster has this member's attributes, and this member has everything that was committed before its start.
+    pub(crate) fn has_reported(&self) -> bool {
+        self.has_reported
+    }
+
     pub(crate) fn deadline(&self) -> Option<Duration> {
         self.retry_at
     }

@@ -19,6 +19,7 @@ use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use crate::api::condition::Corruption;
 use crate::member::context::Context;
 use crate::member::kept::Kept;
 use crate::quorum::is_majority;
@@ -118,9 +119,13 @@ impl CorruptionCheck {
         self.is_corrupt
     }
 
-    /// Whether a majority has confirmed that this member is corrupt.
-    pub(crate) fn is_confirmed(&self) -> bool {
-        self.is_confirmed
+    /// What is known about this member's state.
+    pub(crate) fn corruption(&self) -> Corruption {
+        match (self.is_confirmed, self.is_corrupt) {
+            (true, _) => Corruption::Confirmed,
+            (false, true) => Corruption::Suspected,
+            (false, false) => Corruption::None,
+        }
     }
 
     /// The newest comparison with each other voter.

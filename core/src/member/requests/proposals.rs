@@ -17,7 +17,7 @@
 //!
 //! A leader ignores duplicate requests, and rejects a request that arrives in a later term.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use super::pending_proposals::{PendingProposal, PendingProposals, ProposalState, Proposer};
@@ -35,6 +35,8 @@ pub(crate) struct Proposals {
     pending: PendingProposals,
     /// The numbers of proposals that wait for a leader, or for the leader to be ready.
     queue: VecDeque<u64>,
+    /// The tokens of the clients that have given up. A token that comes after its response stays until it is used again.
+    cancelled: BTreeSet<u64>,
     /// The queue is not sent before this time.
     retry_at: Duration,
     /// The length of the next pause.
@@ -75,6 +77,7 @@ impl Proposals {
         Self {
             pending: PendingProposals::new(incarnation),
             queue: VecDeque::new(),
+            cancelled: BTreeSet::new(),
             retry_at: Duration::ZERO,
             retry_pause: PAUSE_MIN,
             applied_by_leader: BTreeMap::new(),
@@ -101,6 +104,9 @@ impl Proposals {
         if self.pending.len() >= cx.config.limits.proposals_max {
             return Err(RequestError::TooManyRequests);
         }
+        if let Proposer::Client(token) = proposer {
+            self.cancelled.remove(&token);
+        }
         let number = self.pending.add(PendingProposal {
             proposer,
             deadline: cx.request_deadline(),
@@ -110,6 +116,11 @@ impl Proposals {
         });
         self.queue.push_back(number);
         Ok(())
+    }
+
+    /// Records that a client has given up. It may have written newer values since, which a late proposal would overwrite.
+    pub(crate) fn handle_cancellation(&mut self, token: u64) {
+        self.cancelled.insert(token);
     }
 
     /// Proposes a command on this member's own behalf. The caller limits how many of these are pending.
@@ -218,6 +229,11 @@ impl Proposals {
             {
                 let leader = Some(leader);
                 self.fail(cx, number, RequestError::NotLeader { leader });
+                continue;
+            }
+            if matches!(proposal.proposer, Proposer::Client(token) if self.cancelled.contains(&token))
+            {
+                self.fail(cx, number, RequestError::DeadlineExceeded);
                 continue;
             }
             let mut command = proposal.command.clone();

@@ -12,6 +12,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use crate::api::condition::WalHealth;
 use crate::config::MemberConfig;
 use crate::storage::wal::Record;
 
@@ -134,6 +135,17 @@ impl WalStall {
         self.waited(now) >= self.request_timeout
     }
 
+    /// The worst that can be said of the WAL.
+    pub(crate) fn health(&self, now: Duration) -> WalHealth {
+        match self.stalled_for(now) {
+            None => WalHealth::Sound,
+            Some(_) if self.is_hung(now) => WalHealth::Hung,
+            Some(_) if self.blocks_raft(now) => WalHealth::Blocked,
+            Some(time) if time > self.step() => WalHealth::Stalled,
+            Some(_) => WalHealth::Sound,
+        }
+    }
+
     /// Whether this leader's disk is so much slower than its followers' that it should hand over leadership.
     pub(crate) fn should_hand_over(&self, now: Duration) -> bool {
         if self.committed_writes == 0 {
@@ -166,10 +178,18 @@ impl WalStall {
         self.handed_over_at = Some(now);
     }
 
-    /// When the result of [`WalStall::stalled_for`] next changes.
+    /// When the result of [`WalStall::stalled_for`] or of [`WalStall::health`] next changes.
     pub(crate) fn deadline(&self, now: Duration) -> Option<Duration> {
         let began = self.writes.front()?.began;
-        Some(began + self.stalled_for(now).unwrap_or_default() + self.step())
+        let next = self.stalled_for(now).unwrap_or_default() + self.step();
+        Some(
+            began
+                + if self.is_hung(now) {
+                    next
+                } else {
+                    next.min(self.request_timeout)
+                },
+        )
     }
 
     /// How long the oldest write has waited.

@@ -7,7 +7,8 @@ use metastore_proto::metastorepb::Quotas;
 
 use crate::api::alarm::Alarm;
 use crate::api::auth::Caller;
-use crate::api::error::{AuthError, RequestError};
+use crate::api::condition::Condition;
+use crate::api::error::AuthError;
 use crate::api::response::MemberInfo;
 use crate::api::trouble::Trouble;
 use crate::auth::{Access, AuthStore};
@@ -58,17 +59,13 @@ pub struct Published {
     /// Whether reading this view is linearizable without a read index. This holds if this member is the leader and the
     /// only member, because then no write is acknowledged before it is in a published view.
     pub reads_need_no_quorum: bool,
-    /// The error for all client requests, including serializable reads. `None` if they are served.
-    pub rejection: Option<RequestError>,
-    /// Whether this member has yielded to another history. It then rejects all clients for good.
-    pub has_yielded: bool,
+    /// Whether this member serves, and why not.
+    pub condition: Condition,
     /// How long a WAL write has been waiting for its fsync, rounded down to a multiple of half an election timeout.
     /// `None` if no write has waited that long.
     pub wal_stalled_for: Option<Duration>,
     /// What is wrong with this member's disks or memory.
     pub trouble: Option<Trouble>,
-    /// Whether it refuses entries, writes and linearizable reads because of that.
-    pub has_dropped_out: bool,
     /// The members that this member communicates with, sorted by id. These are the members in the log's latest
     /// membership, committed or not, plus those learned from peers that the log does not list yet. An uncommitted
     /// membership causes no new view by itself, so it appears with the next one.
@@ -135,11 +132,9 @@ impl Published {
             term: 0,
             leader: None,
             reads_need_no_quorum: false,
-            rejection: None,
-            has_yielded: false,
+            condition: Condition::default(),
             wal_stalled_for: None,
             trouble: None,
-            has_dropped_out: false,
             members: Arc::new([]),
             committed_members: Arc::new([]),
             compactions: Arc::new([]),

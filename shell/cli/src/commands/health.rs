@@ -212,7 +212,7 @@ fn print(health: &str, overview: &OverviewResponse) {
 fn to_json(health: &str, overview: &OverviewResponse) -> Value {
     let members = overview.members.iter().map(|it| {
         let known = |number: u64| it.error.is_empty().then_some(number);
-        json!({"name": it.name, "id": format!("{:x}", it.id), "role": role(it), "lag": known(it.lag), "bytes_in_use": known(it.bytes_in_use)})
+        json!({"name": it.name, "id": format!("{:x}", it.id), "role": role(it), "sickness": it.sickness, "is_closed": it.is_closed, "lag": known(it.lag), "bytes_in_use": known(it.bytes_in_use)})
     });
     let problems = overview
         .problems

@@ -30,6 +30,7 @@ impl CallBatch {
         match call {
             MemberCall::Request(token, request) => inputs.request(token.raw(), request),
             MemberCall::LockCallEnded(call, end) => inputs.push(Input::LockCallEnded { call, end }),
+            MemberCall::Cancelled(token) => inputs.push(Input::Cancelled(token.raw())),
             MemberCall::StepDown(done) => {
                 self.stepping_down = Some(done);
                 inputs.request(STEP_DOWN_TOKEN, ClientRequest::StepDown);

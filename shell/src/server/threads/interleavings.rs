@@ -103,6 +103,7 @@ impl Threads {
         let member = MemberThread {
             membership_log: Default::default(),
             conflicts: Default::default(),
+            condition_changes: Arc::default(),
             data_dir: dir.to_owned(),
             settings: settings(),
             recovered: Recovered::default(),

@@ -26,7 +26,7 @@ pub(super) struct Handover {
 impl Handover {
     pub(super) fn new(call: &Call) -> Self {
         Self {
-            next_attempt: Box::pin(call.connection.shutdown.moving()),
+            next_attempt: Box::pin(call.moving()),
             attempts: 0,
             is_done: false,
         }

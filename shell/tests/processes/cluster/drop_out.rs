@@ -18,13 +18,13 @@ use super::hung_disk::{DATA_FILES, Disk};
 use super::managed::status;
 
 const MIB: usize = 1 << 20;
-const NO_LEADER: &str = "Unavailable: etcdserver: no leader";
+pub(super) const NO_LEADER: &str = "Unavailable: etcdserver: no leader";
 const NO_SPACE: &str = "ResourceExhausted: etcdserver: mvcc: database space exceeded";
 /// With these flags, an added member needs a snapshot.
 const SHORT_LOG: &[&str] = &["--snapshot-count=10", "--snapshot-catchup-entries=10"];
 
 /// Puts values of 1 MiB under these numbers.
-async fn put_large(member: &ServerProcess, numbers: Range<usize>) -> Result<(), String> {
+pub(super) async fn put_large(member: &ServerProcess, numbers: Range<usize>) -> Result<(), String> {
     let value = "v".repeat(MIB);
     for number in numbers {
         // A handover may cost the request that is under way.

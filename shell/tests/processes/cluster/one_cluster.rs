@@ -55,7 +55,7 @@ async fn yields(member: &mut ServerProcess, advice: &str) {
 }
 
 /// Returns three stopped members, of which the first has been forced.
-async fn after_force(state: &'static str) -> Cluster {
+pub(super) async fn after_force(state: &'static str) -> Cluster {
     let mut cluster = Cluster::of(3, &[]);
     cluster.set_initial_clusters(state);
     cluster.start();

@@ -230,7 +230,7 @@ impl ServerProcess {
         });
     }
 
-    /// Waits until it logs that it is ready. A learner never becomes healthy.
+    /// Waits until it logs that its ports are open. A learner never becomes healthy.
     pub fn wait_until_ready(&mut self) {
         let log = self.stderr_file();
         self.wait_until(START_LIMIT, || match read_log(&log).contains(READY) {
@@ -522,4 +522,4 @@ const FULL_START_LIMIT: Duration = Duration::from_secs(120);
 const STOP_LIMIT: Duration = Duration::from_secs(20);
 /// Enough for a debug build to restore a few hundred megabytes on a busy machine.
 const COMMAND_LIMIT: Duration = Duration::from_secs(90);
-const READY: &str = "ready to serve client requests";
+const READY: &str = "serving client traffic";

@@ -173,7 +173,7 @@ async fn refuses_puts_and_deletes(cluster: &Cluster, id: u64) -> Result<(), Stri
 fn health(cluster: &Cluster, id: u64) -> (Option<Trouble>, bool) {
     cluster.process(id).map_or((None, true), |process| {
         let published = process.published.borrow();
-        (published.trouble, published.has_dropped_out)
+        (published.trouble, published.condition.has_dropped_out)
     })
 }
 

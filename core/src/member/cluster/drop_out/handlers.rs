@@ -44,7 +44,7 @@ impl Member {
             return false;
         };
         if self.cluster.drop_out.should_hand_over(cx)
-            && has_sound_quorum(cx, false)
+            && has_sound_quorum(cx, Some(cx.id))
             && self.requests.leader_transfer.resign(cx)
         {
             self.cluster.drop_out.handed_over_at = Some(cx.now);
@@ -74,6 +74,7 @@ impl Member {
         (from, call): (u64, u64),
         request: &Request,
     ) -> bool {
+        let condition = self.condition();
         let (cx, drop_out) = (&self.cx, &mut self.cluster.drop_out);
         let is_heartbeat = matches!(request, Request::Append(it) if it.entries.is_empty());
         if is_heartbeat {
@@ -87,10 +88,10 @@ impl Member {
             ),
             Request::Chunk(it) => (
                 Some(it.vote()),
-                drop_out.refuses_clients() && !drop_out.wants_snapshot(cx),
+                condition.has_dropped_out && !drop_out.wants_snapshot(cx),
             ),
             Request::Vote(_) | Request::PreVote(_) | Request::Transfer(_) => {
-                (None, drop_out.has_lost_files())
+                (None, !condition.may_vote())
             }
             _ => return false,
         };
@@ -121,7 +122,7 @@ impl Member {
             || drop_out.is_apply_stalled(cx)
             || self.storage.wal_stall.stalled_for(cx.now).is_some();
         is_unsound.then(|| Notice {
-            takes_entries: !drop_out.refuses_clients() && !self.storage.wal_stall.is_hung(cx.now),
+            takes_entries: self.condition().takes_entries(),
             wants_snapshot: drop_out.wants_snapshot(cx),
         })
     }
@@ -170,7 +171,7 @@ impl Member {
 
     fn outlook(&self) -> Outlook {
         Outlook {
-            has_quorum: has_sound_quorum(&self.cx, self.notice().is_none()),
+            has_quorum: has_sound_quorum(&self.cx, self.notice().map(|_| self.cx.id)),
             usage: self.cx.published.usage,
             limits: self.cx.published.limits,
         }

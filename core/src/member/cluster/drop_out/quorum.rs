@@ -32,13 +32,11 @@ pub(in crate::member) fn is_sound(cx: &Context, id: u64) -> bool {
     active.contains(&id) && link.notice_at(cx.now.saturating_sub(time)).is_none()
 }
 
-/// Whether the voters that answer this leader and send no notices are a quorum. The leader counts only if it `counts_itself`.
-pub(super) fn has_sound_quorum(cx: &Context, counts_itself: bool) -> bool {
+/// Whether the voters that answer this leader and send no notices are a quorum. The leader counts too, unless it is `excluded`.
+pub(in crate::member) fn has_sound_quorum(cx: &Context, excluded: Option<u64>) -> bool {
     let active = Progress::of(&cx.raft, cx.now, evidence_time(cx)).active;
-    let counts = |id: u64| match id == cx.id {
-        true => counts_itself,
-        false => active.contains(&id) && notice_of(cx, id).is_none(),
-    };
+    let is_sound = |id| id == cx.id || active.contains(&id) && notice_of(cx, id).is_none();
+    let counts = |id: u64| Some(id) != excluded && is_sound(id);
     let membership = cx.newest_membership();
     is_quorum(membership.membership().get_joint_config(), counts)
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 use super::standing::{checksums_of, own_list};
 use super::{Action, refusals};
 use crate::api::command::Request;
+use crate::api::condition::Corruption;
 use crate::api::join::{Answer, MemberList, Question};
 use crate::api::standing::Yielded;
 use crate::member::requests::pending_proposals::Proposer;
@@ -129,7 +130,7 @@ impl Member {
     pub(in crate::member) fn poll_survey(&mut self) {
         let is_due = (!self.is_stopped || self.cluster.survey.has_yielded())
             && self.cluster.survey.poll(&mut self.cx);
-        if is_due && !self.is_stopped && self.cluster.corruption_check.is_confirmed() {
+        if is_due && !self.is_stopped && self.condition().corruption == Corruption::Confirmed {
             self.retire_if_managed(false);
         }
     }

@@ -70,9 +70,11 @@ async fn a_leader_whose_disk_fills_drops_out_alone_and_acknowledges_when_it_is_n
     drops_out(short).await;
     put_large(other, 0..2).await.unwrap();
     reports(other, &format!("The data disk of {}", short.name())).await;
-    assert_eq!(get(short, "kept", true).await, Ok(Some("v".into())));
+    assert_eq!(get(short, "kept", true).await, Err(NO_LEADER.into()));
     third.kill();
     only_deletes(other).await;
+    let kept = eventually("it opens", async || get(short, "kept", true).await).await;
+    assert_eq!(kept, Some("v".into()));
     third.start();
     eventually("puts go on", async || put(other, "again", "v").await).await;
     filler.remove();
