@@ -206,6 +206,9 @@ pub(crate) struct Compare {
     /// The program that times Kubernetes' watch cache (`cargo x compare --suite watch-cache` builds it and passes it)
     #[arg(long, required_if_eq("suite", "watch-cache"))]
     pub(crate) cacher: Option<PathBuf>,
+    /// The program that counts an API server's bad requests, and that server (`cargo x compare --suite sick-member` builds them)
+    #[arg(long, num_args = 2, action = clap::ArgAction::Set, required_if_eq("suite", "sick-member"))]
+    pub(crate) api_load: Vec<PathBuf>,
     /// Measure only this server
     #[arg(long, value_enum)]
     pub(crate) only: Option<Side>,
@@ -275,6 +278,8 @@ pub(crate) enum SuiteName {
     Light,
     /// Consistent reads through the watch cache of Kubernetes 1.38, with one member and with three
     WatchCache,
+    /// The bad requests of an API server while one of its three members is sick
+    SickMember,
 }
 
 impl LoadArgs {

@@ -57,7 +57,7 @@ pub(crate) fn compare(options: &Compare) -> io::Result<bool> {
     if options.suite == SuiteName::Cluster {
         comparison.cluster_suite(options, directory.path(), selected)?;
     }
-    if options.suite == SuiteName::Network {
+    if matches!(options.suite, SuiteName::Network | SuiteName::SickMember) {
         comparison.network_suite(options, directory.path(), selected)?;
     }
     if options.suite == SuiteName::Light {
@@ -312,6 +312,7 @@ fn notes(options: &Compare, directory: &Path) -> io::Result<Vec<String>> {
     let members = match options.suite {
         SuiteName::Cluster | SuiteName::Light => "three members each, all on this machine",
         SuiteName::Network => "three or five members each, behind proxies",
+        SuiteName::SickMember => "three members each, behind proxies",
         SuiteName::WatchCache => "one or three members each",
         _ => "one member each",
     };

@@ -110,6 +110,11 @@ impl Cluster {
         Ok(())
     }
 
+    /// Deletes the data of a member, even while it runs.
+    pub(crate) fn clear(&self, member: usize) -> io::Result<()> {
+        self.members[member].config.clear()
+    }
+
     /// The client addresses of all members, running or not.
     pub(crate) fn endpoints(&self) -> Vec<SocketAddr> {
         let members = self.members.iter();

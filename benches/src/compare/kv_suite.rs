@@ -33,6 +33,7 @@ pub(crate) fn rows(name: SuiteName) -> &'static [Row] {
         | SuiteName::Cluster
         | SuiteName::Light
         | SuiteName::WatchCache
+        | SuiteName::SickMember
         | SuiteName::Storage
         | SuiteName::Memory
         | SuiteName::Network => &[],

@@ -1,5 +1,7 @@
 //! The rows of the comparison for clusters on real networks, with default flags. Clients reach their member without a proxy.
 
+mod sick_member;
+
 use std::io;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -12,7 +14,7 @@ use super::cluster::{Cluster, Findings, member_status};
 use super::kv_suite::{KEY_BYTES, LINEARIZABLE};
 use super::server::ServerConfig;
 use super::{Comparison, SETTLE_TIME, TIMEOUT, programs};
-use crate::arguments::Compare;
+use crate::arguments::{Compare, SuiteName};
 use crate::measurement::{Measurement, Metric};
 use crate::workloads::driver::{self, Plan};
 use crate::workloads::kv::{KeySpace, RequestKind, Workload};
@@ -53,6 +55,8 @@ struct Trial {
     round_trip: Duration,
     /// The file system with the data, if it may be frozen.
     mount: Option<PathBuf>,
+    /// The program that counts bad requests, and the API server, if the suite needs them.
+    api_load: Vec<PathBuf>,
     duration: Duration,
     findings: Findings,
 }
@@ -91,7 +95,11 @@ impl Comparison {
         directory: &Path,
         selected: impl Fn(&str) -> bool,
     ) -> io::Result<()> {
-        for (row, size, millis, measure) in ROWS.into_iter().filter(|it| selected(it.0)) {
+        let rows = match options.suite {
+            SuiteName::SickMember => &sick_member::ROWS[..],
+            _ => &ROWS,
+        };
+        for (row, size, millis, measure) in rows.iter().copied().filter(|it| selected(it.0)) {
             let mount = options.freeze.as_ref().filter(|_| row == SHARED_DISKS);
             if row == SHARED_DISKS && mount.is_none() {
                 self.results
@@ -115,6 +123,7 @@ impl Comparison {
                     Trial::start(configs, Duration::from_millis(millis), self.round_duration)
                         .map_or_else(Findings::of, |mut trial| {
                             trial.mount = mount.cloned();
+                            trial.api_load.clone_from(&options.api_load);
                             let failure = measure(&mut trial).err();
                             trial
                                 .findings
@@ -152,6 +161,7 @@ impl Trial {
             round_trip,
             duration,
             mount: None,
+            api_load: Vec::new(),
             findings: Findings::default(),
         };
         trial.set_links(|_, _| Condition::default());

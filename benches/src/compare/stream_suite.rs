@@ -60,6 +60,7 @@ pub(super) fn of(name: SuiteName) -> Vec<Scenario> {
         | SuiteName::Cluster
         | SuiteName::Light
         | SuiteName::WatchCache
+        | SuiteName::SickMember
         | SuiteName::Storage
         | SuiteName::Memory
         | SuiteName::Network => Vec::new(),

@@ -18,7 +18,7 @@ use std::path::PathBuf;
 use std::time::Instant;
 
 use crate::command::{Child, Failure, Outcome, at_root};
-pub(crate) use go_suite::build_watch_cache;
+pub(crate) use go_suite::{build_api_load, build_watch_cache};
 use results::{Ended, Expectations};
 
 /// Implements `cargo x clients`, which runs the named suites or all of them.

@@ -65,12 +65,19 @@ pub(crate) fn compare(arguments: &[String]) -> Outcome {
     )
     .run()?;
     let built = |name: &str| at_root("target/release").join(name).display().to_string();
-    let mut watch_cache = Vec::new();
+    let mut programs = Vec::new();
     if arguments.iter().any(|it| it.ends_with("watch-cache")) {
-        watch_cache = vec!["--cacher".to_owned(), crate::clients::build_watch_cache()?];
+        programs = vec!["--cacher".to_owned(), crate::clients::build_watch_cache()?];
+    }
+    if arguments.iter().any(|it| it.ends_with("sick-member")) {
+        programs = [
+            &["--api-load".to_owned()],
+            &crate::clients::build_api_load()?[..],
+        ]
+        .concat();
     }
     Child::new(built("metastore-bench"), "compare")
-        .arguments(&watch_cache)
+        .arguments(&programs)
         .arguments(&["--etcd".to_owned(), etcd.display().to_string()])
         .arguments(&["--metastore".to_owned(), built("metastore")])
         .arguments(arguments)

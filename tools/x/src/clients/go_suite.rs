@@ -68,6 +68,17 @@ pub(crate) fn build_watch_cache() -> Result<String, Failure> {
     Ok(program)
 }
 
+/// Builds the program that counts the bad requests of an API server, and that server. Returns their paths.
+pub(crate) fn build_api_load() -> Result<[String; 2], Failure> {
+    let place = Place::new("kubernetes", PathBuf::new());
+    let program = place.built.join("apiload").display().to_string();
+    in_kubernetes(&place, "build")
+        .argument(format!("-o={program}"))
+        .argument("./apiload")
+        .run()?;
+    Ok([program, build_kubernetes(&place)?.display().to_string()])
+}
+
 /// Kubernetes 1.38 needs Go 1.27, which an older Go downloads as a module.
 fn in_kubernetes(place: &Place, verb: &str) -> Child {
     Child::new("go", &format!("{verb} -mod=readonly -trimpath"))
