@@ -148,8 +148,8 @@ pub enum DataDirError {
          the data, run the old release on all members, stop the clients that write, and run `metastore snapshot save FILE` against \
          a member that passes `etcdctl endpoint health`; any other may lack writes. Then stop all members, and move their data \
          directories and any --wal-dir aside. With this release, run `metastore snapshot restore FILE` for each member, with its \
-         --name, --data-dir and --initial-advertise-peer-urls, and the same --initial-cluster and new --initial-cluster-token. \
-         See docs/operating/upgrades.md"
+         --name, --data-dir, --initial-advertise-peer-urls and any --wal-dir, and the same --initial-cluster and new \
+         --initial-cluster-token. See docs/operating/upgrades.md"
     )]
     OldRelease {
         /// The path.
