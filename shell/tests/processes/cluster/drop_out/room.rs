@@ -123,6 +123,10 @@ async fn a_member_waits_with_a_snapshot_until_it_fits_beside_its_old_files() {
     let (short, other) = (&cluster.members[0], &cluster.members[1]);
     put_large(other, 0..40).await.unwrap();
     get(short, "k39", false).await.unwrap();
+    // The member must measure its disk before the pause, because the snapshot may arrive before it does so again.
+    sleep(Duration::from_secs(2)).await;
+    let filler = Filler::leaving(short, 38);
+    sleep(Duration::from_secs(3)).await;
     short.signal(libc::SIGSTOP);
     // The leader drops the entries that a silent member lacks.
     sleep(Duration::from_secs(3)).await;
@@ -131,7 +135,6 @@ async fn a_member_waits_with_a_snapshot_until_it_fits_beside_its_old_files() {
         put_large(other, first..first + 4).await.unwrap();
         compact(other).await;
     }
-    let filler = Filler::leaving(short, 38);
     short.signal(libc::SIGCONT);
     reports(other, "no room for the leader's snapshot").await;
     for _ in 0..20 {
