@@ -30,7 +30,9 @@ pub(super) fn check(
         return Err(status::not_supported_for_learner());
     }
     let condition = &published.condition;
-    let lacks_leader = published.leader.is_none() && metadata::requires_leader(headers);
+    let lacks_leader = published.leader.is_none()
+        && metadata::requires_leader(headers)
+        && !may_be_resumed(context, method, headers);
     for version in metadata::get_all(headers, "client-api-version") {
         if std::str::from_utf8(version.as_bytes()).is_err() {
             return Err(status::invalid_client_api_version());
@@ -52,8 +54,8 @@ pub(super) fn check(
             },
         );
     }
-    // Its users and permissions may be as old as its keys. One that has yielded shows its operator what would be lost.
-    let is_withheld = condition.is_closed() && !condition.has_yielded && method.served.shows_keys;
+    // Its users and permissions may be as old as its keys.
+    let is_withheld = condition.is_closed() && method.served.shows_keys;
     // The first entries that a new member receives are from before auth was enabled.
     let is_early = !method.served.before_joining && !context.has_joined(published);
     match is_withheld || is_early || lacks_leader {
@@ -67,6 +69,15 @@ pub(super) fn check(
 fn is_repeated(method: &Method) -> bool {
     let is_lock = method.waits.for_other_clients && !method.waits.forever;
     (method.kind != CallKind::LongLived || is_lock) && !method.served.without_data
+}
+
+/// Whether this may be a watch that this member has just passed on. One that requires a leader outlives it by three election
+/// timeouts, of which the first has passed before any is passed on. It must not end sooner because it has come back.
+fn may_be_resumed(context: &Context, method: &Method, headers: &HeaderMap) -> bool {
+    let is_recent = |time| time <= 2 * context.limits.election_timeout;
+    method.kind == CallKind::Watch
+        && is_go(headers)
+        && context.member.passing_for().is_some_and(is_recent)
 }
 
 fn is_go(headers: &HeaderMap) -> bool {
@@ -84,7 +95,7 @@ pub(crate) async fn pass_on(call: &Call, failure: &Status) -> Option<Status> {
     }
     tokio::time::sleep_until(call.arrived() + PASS_ON_PAUSE).await;
     Some(match call.kind.has_request_stream() {
-        true => status::server_stopped(),
+        true => status::passed_on(),
         false => status::deadline_exceeded(),
     })
 }

@@ -110,6 +110,8 @@ pub(crate) struct MemberHandle {
     published: Arc<ArcSwap<Published>>,
     /// See [`Self::stuck_for`]. 0 if it is not stuck.
     stuck_seconds: Arc<AtomicU64>,
+    /// See [`Self::passing_for`]. 0 if no streams are passed on.
+    passing_seconds: Arc<AtomicU64>,
     condition_changes: Arc<Notify>,
 }
 
@@ -131,6 +133,7 @@ impl MemberHandle {
             queue,
             published,
             stuck_seconds: Arc::default(),
+            passing_seconds: Arc::default(),
             condition_changes: Arc::default(),
         }
     }
@@ -284,6 +287,15 @@ impl MemberHandle {
     pub(crate) fn set_stuck_for(&self, time: Option<Duration>) {
         self.stuck_seconds
             .store(time.map_or(0, |it| it.as_secs()), Relaxed);
+    }
+
+    /// How long streams have been passed on without a break, rounded up to seconds.
+    pub(crate) fn passing_for(&self) -> Option<Duration> {
+        Some(Duration::from_secs(self.passing_seconds.load(Relaxed))).filter(|it| !it.is_zero())
+    }
+
+    pub(crate) fn set_passing_for(&self, time: Duration) {
+        self.passing_seconds.store(time.as_secs(), Relaxed);
     }
 
     /// Whether the calls that may be passed on to another member are.

@@ -99,7 +99,7 @@ mod columns {
     pub(super) const WITHOUT_DATA: Served   = Served { by_learners: false, without_data: true,  before_joining: false, shows_keys: false };
     pub(super) const BEFORE_JOINING: Served = Served { by_learners: false, without_data: true,  before_joining: true,  shows_keys: false };
     pub(super) const ONCE_JOINED: Served    = Served { by_learners: true,  without_data: true,  before_joining: false, shows_keys: false };
-    pub(super) const FOR_RESCUE: Served     = Served { by_learners: true,  without_data: true,  before_joining: false, shows_keys: true };
+    pub(super) const ADMIN_DATA: Served     = Served { by_learners: true,  without_data: true,  before_joining: false, shows_keys: true };
     pub(super) const ALWAYS: Served         = Served { by_learners: true,  without_data: true,  before_joining: true,  shows_keys: false };
 
     pub(super) const BRIEF: Waits            = Waits { for_write_permit: false, for_other_clients: false, forever: false };
@@ -185,13 +185,13 @@ pub static METHODS: &[Method] = &[
     row("/metastorepb.Batch/BatchPut", &["batch/put"], Batch, Unary, USUALLY, WRITE, Handler("what each put needs")),
     row("/metastorepb.Batch/BatchDelete", &["batch/delete"], Batch, Unary, USUALLY, WRITE, Handler("what each delete needs")),
     row("/metastorepb.Admin/Overview", &["admin/overview"], Admin, Unary, ONCE_JOINED, BRIEF, Root),
-    row("/metastorepb.Admin/ListKeys", &["admin/keys"], Admin, Unary, FOR_RESCUE, BRIEF, Root),
-    row("/metastorepb.Admin/KeyHistory", &["admin/history"], Admin, Unary, FOR_RESCUE, BRIEF, Root),
-    row("/metastorepb.Admin/SpaceHistory", &["admin/space"], Admin, Unary, FOR_RESCUE, BRIEF, Root),
+    row("/metastorepb.Admin/ListKeys", &["admin/keys"], Admin, Unary, ADMIN_DATA, BRIEF, Root),
+    row("/metastorepb.Admin/KeyHistory", &["admin/history"], Admin, Unary, ADMIN_DATA, BRIEF, Root),
+    row("/metastorepb.Admin/SpaceHistory", &["admin/space"], Admin, Unary, ADMIN_DATA, BRIEF, Root),
     row("/metastorepb.Admin/Load", &["admin/load"], Admin, Unary, ONCE_JOINED, BRIEF, Root),
-    row("/metastorepb.Admin/ListWatchers", &["admin/watchers"], Admin, Unary, FOR_RESCUE, BRIEF, Root),
-    row("/metastorepb.Admin/ListLeases", &["admin/leases"], Admin, Unary, FOR_RESCUE, BRIEF, Root),
-    row("/metastorepb.Admin/ListAccesses", &["admin/accesses"], Admin, Unary, FOR_RESCUE, BRIEF, Root),
+    row("/metastorepb.Admin/ListWatchers", &["admin/watchers"], Admin, Unary, ADMIN_DATA, BRIEF, Root),
+    row("/metastorepb.Admin/ListLeases", &["admin/leases"], Admin, Unary, ADMIN_DATA, BRIEF, Root),
+    row("/metastorepb.Admin/ListAccesses", &["admin/accesses"], Admin, Unary, ADMIN_DATA, BRIEF, Root),
     row("/metastorepb.Admin/SetQuotas", &["admin/quotas"], Admin, Unary, ONCE_JOINED, BRIEF, Root),
     row("/metastorepb.Admin/Drain", &["admin/drain"], Admin, Unary, ONCE_JOINED, BRIEF, Root),
     row("/metastorepb.Admin/Rebalance", &["admin/rebalance"], Admin, Unary, ONCE_JOINED, BRIEF, Root),

@@ -92,6 +92,11 @@ pub(crate) fn no_leader() -> Status {
 
 pub(crate) const NO_LEADER: &str = "etcdserver: no leader";
 
+/// Ends a stream of etcd's Go client, which resumes it elsewhere. Its `KeepAliveOnce` gives up after any of etcd's own texts.
+pub(crate) fn passed_on() -> Status {
+    Status::unavailable("this member cannot serve; try another one")
+}
+
 /// The server is shutting down.
 pub(crate) fn server_stopped() -> Status {
     Status::unavailable(SERVER_STOPPED)

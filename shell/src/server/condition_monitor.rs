@@ -37,6 +37,7 @@ pub(super) async fn run(context: Context, clients: Clients) {
             silent_for = (silent_for + INTERVAL) * u32::from(is_silent);
             member.set_stuck_for(Some(silent_for).filter(|it| *it >= timeout));
             passing_for = (passing_for + INTERVAL) * u32::from(member.passes_calls_on());
+            member.set_passing_for(passing_for);
             if !passing_for.is_zero() {
                 clients.pass_streams_on(PassedStreams {
                     renewals: member.passes_renewals_on(),

@@ -26,7 +26,7 @@ use tonic::{Code, Request, Response, Status, Streaming};
 use super::renewals::Renewals;
 use super::slow_readers;
 use super::until_stopped::until_stopped;
-use crate::admission::{AdmittedRequest, blocking_read};
+use crate::admission::{AdmittedRequest, blocking_read, pass_on};
 use crate::metrics;
 use crate::rpc::reply::{self, Reply};
 use crate::rpc::status;
@@ -195,7 +195,12 @@ impl Lease for LeaseService {
             let service = Arc::clone(&shared);
             async move {
                 let request = request.map_err(status::from_request_stream)?;
-                service.keep_alive(request.id).await
+                match service.keep_alive(request.id).await {
+                    Err(failure) => Err(Box::pin(pass_on(&service.request.call, &failure))
+                        .await
+                        .unwrap_or(failure)),
+                    renewed => renewed,
+                }
             }
         });
         let responses = responses.buffered(KEEP_ALIVES_MAX);

@@ -22,11 +22,15 @@ where
 {
     let moving = Box::pin(call.moving());
     let mut stopped = Box::pin(select(Box::pin(watch_streams::stopped()), moving));
+    let status = match call.may_be_passed_on() {
+        true => status::passed_on,
+        false => status::server_stopped,
+    };
     let mut items = Box::pin(items);
     stream::poll_fn(move |cx| {
         let item = items.as_mut().poll_next(cx);
         if item.is_pending() && stopped.as_mut().poll(cx).is_ready() {
-            return Poll::Ready(Some(Err(status::server_stopped())));
+            return Poll::Ready(Some(Err(status())));
         }
         item
     })

@@ -250,7 +250,6 @@ impl Stream for WatchCall {
                 match self.stream.poll_next(cx) {
                     Poll::Ready(Ok((response, term))) => {
                         self.responses_in_a_row += 1;
-                        self.handover.sends(&response);
                         if let metastore_core::watch::Content::Events(events) = &response.content {
                             crate::metrics::EVENTS.inc_by(events.count() as u64);
                         }

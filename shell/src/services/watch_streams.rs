@@ -233,12 +233,8 @@ impl WatchStream {
         )
     }
 
-    pub(crate) fn has_watchers(&self) -> bool {
-        with_watches(|it| {
-            it.streams
-                .active_hub()
-                .is_some_and(|hub| hub.has_watchers(self.key))
-        })
+    pub(crate) fn announce_resumption(&self) -> bool {
+        with_watches(|it| it.streams.announce_resumption(self.key))
     }
 
     pub(crate) fn create(&self, request: &WatchCreateRequest) {

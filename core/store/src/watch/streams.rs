@@ -174,6 +174,11 @@ impl<S: ViewSource> WatchStreams<S> {
         self.with_newest(|hub, view| hub.request_progress(view, now, stream));
     }
 
+    /// See [`Hub::announce_resumption`].
+    pub fn announce_resumption(&mut self, stream: StreamKey) -> bool {
+        self.with_newest(|hub, view| hub.announce_resumption(view, stream))
+    }
+
     /// Returns the next response of a stream and the term for its header. If there is none, the task is woken later.
     ///
     /// # Errors

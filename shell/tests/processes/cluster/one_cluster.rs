@@ -14,9 +14,12 @@ use metastore_test_support::cluster::{Cluster, get, put, status_text};
 use metastore_test_support::eventually::{eventually, logs};
 use metastore_test_support::forgery::forge;
 use metastore_test_support::http_client;
+use metastore_test_support::json_client::JsonClient;
 use metastore_test_support::server_process::{ServerProcess, copy_directory};
+use serde_json::json;
 use tokio::time::sleep;
 
+use super::drop_out::NO_LEADER;
 use super::managed::{has_voters, managed, run, status};
 use crate::identity_of;
 
@@ -44,6 +47,10 @@ async fn yields(member: &mut ServerProcess, advice: &str) {
     assert_eq!(put(member, "k", "v").await, refusal);
     assert_eq!(get(member, "k", true).await.map(drop), refusal);
     let address = member.client_address();
+    let keys = JsonClient::new(&member.client_url())
+        .call("ListKeys", json!({}))
+        .await;
+    assert_eq!(keys, Err(NO_LEADER.into()));
     assert_eq!(http_client::get(address, "/readyz").await.0, 503);
     assert_eq!(http_client::get(address, "/livez").await.0, 200);
     let (is_healthy, report) = status(member, "");

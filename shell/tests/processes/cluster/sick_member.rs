@@ -338,6 +338,44 @@ async fn a_client_with_one_endpoint_and_a_password_keeps_its_watch_across_a_shor
 }
 
 #[tokio::test]
+#[ignore = "needs etcdctl"]
+async fn a_client_with_one_endpoint_waits_out_a_short_cut_with_a_watch_and_a_single_renewal() {
+    let (cluster, links, _disk) = linked(&["--election-timeout=3000"]).await;
+    let leader = JsonClient::new(&cluster.members[0].client_url());
+    leader.ok("LeaseGrant", json!({"ID": 7, "TTL": 600})).await;
+    put(&cluster.members[0], "key-before", "v").await.unwrap();
+    let watch = follow(&cluster, "watch --prefix key --rev 1");
+    watch.prints("key-before").await;
+    cut(&links, &[0, 1]);
+    logs(&cluster.members[SICK], PASSES_ON).await;
+    let renewal = follow(&cluster, "--command-timeout=60s lease keep-alive --once 7");
+    put(&cluster.members[0], "key-during", "v").await.unwrap();
+    sleep(Duration::from_millis(1500)).await;
+    links.heal();
+    watch.prints("key-during").await;
+    renewal.prints("keepalived").await;
+}
+
+#[tokio::test]
+async fn a_watcher_learns_where_to_resume_although_another_one_starts_in_the_future() {
+    let mut cluster = Cluster::of(3, &[]);
+    cluster.start();
+    let sick = &cluster.members[SICK];
+    let create = |id: i64, start: i64| json!({"create_request": {"key": json_client::bytes("quiet"), "watch_id": id, "start_revision": start}});
+    let mut watch = JsonClient::new(&sick.client_url()).open("Watch", create(1, 0));
+    watch.next().await.unwrap();
+    watch.ask(create(2, 1000)).await.unwrap();
+    put(sick, "other", "v").await.unwrap();
+    fs::remove_file(sick.data_dir().join("member/identity")).unwrap();
+    let progress = watch.next().await.unwrap();
+    assert_eq!(
+        [&progress["watch_id"], &progress["header"]["revision"]],
+        ["1", "2"]
+    );
+    assert!(watch.next().await.is_err());
+}
+
+#[tokio::test]
 async fn a_member_that_has_dropped_out_gives_out_no_data_until_the_others_lose_their_quorum() {
     let mut cluster = Cluster::of(3, &[]);
     cluster.start();

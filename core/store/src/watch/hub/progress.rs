@@ -29,6 +29,32 @@ impl Hub {
         }
     }
 
+    /// Tells the watchers of a stream that is about to end where to resume. Returns `false`, and does nothing, while one of
+    /// them is unsynced.
+    ///
+    /// A client resumes after the revision of a notification. One for the whole stream would thus rewind a watcher that starts
+    /// in the future, so the others get their own then.
+    pub fn announce_resumption(&mut self, view: &View, stream: StreamKey) -> bool {
+        self.advance(view);
+        let open = &self.streams[stream.0];
+        if open.unsynced > 0 {
+            return false;
+        }
+        let watchers = open
+            .watchers
+            .values()
+            .map(|it| &self.watchers[*it as usize]);
+        let started = watchers.filter(|it| it.start <= self.tail);
+        let mut ids = Vec::from_iter(started.map(|it| it.id));
+        if !ids.is_empty() && ids.len() == open.watchers.len() {
+            ids = vec![INVALID_WATCH_ID];
+        }
+        for id in ids {
+            self.respond(stream, id, Content::Progress);
+        }
+        true
+    }
+
     /// When to call [`Hub::handle_timeout`]. Any call with a new view may bring this time forward.
     pub fn poll_timeout(&self) -> Option<Duration> {
         let periodic = self.progress.first().map(|(at, _)| *at);
