@@ -20,6 +20,7 @@ import (
 	"net/http"
 	"os"
 	"os/exec"
+	"path/filepath"
 	"runtime"
 	"strings"
 	"sync/atomic"
@@ -150,8 +151,9 @@ func (s *server) load(current *atomic.Pointer[counts]) {
 func main() {
 	// The API server is killed when the thread ends that has started it.
 	runtime.LockOSThread()
+	program := must(filepath.Abs(os.Args[1]))
 	must(0, os.Chdir(os.Args[3]))
-	s := start(os.Args[1], os.Args[2])
+	s := start(program, os.Args[2])
 	for resource := range resources {
 		s.create("/apis/apiextensions.k8s.io/v1/customresourcedefinitions", fmt.Sprintf(definition, resource))
 	}
