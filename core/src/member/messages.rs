@@ -430,7 +430,7 @@ impl Member {
             Forwarded::InquiryAnswer {
                 asked_at,
                 others_serve,
-            } => availability.handle_answer(from, asked_at, others_serve),
+            } => availability.handle_answer(cx, (from, asked_at), others_serve),
             Forwarded::Notice(notice) => self.handle_notice(from, notice),
             Forwarded::Outlook { term, outlook } => self.handle_outlook(term, outlook),
         }

@@ -105,6 +105,24 @@ fn a_member_that_has_dropped_out_closes_at_once_and_opens_when_it_has_caught_up(
 }
 
 #[test]
+fn an_answer_that_was_held_up_closes_nobody() {
+    let (mut cluster, leader, follower) = Cluster::led();
+    cluster.cut_off = vec![follower];
+    cluster.handle(
+        follower,
+        Input::DiskFault(Some(Trouble::Missing(Disk::Data))),
+    );
+    let (asked_at, others_serve) = (cluster.now, true);
+    cluster.pass(Duration::from_secs(10));
+    let body = Body::Forwarded(Forwarded::InquiryAnswer {
+        asked_at,
+        others_serve,
+    });
+    cluster.handle(follower, from_peer(leader, PeerMessage { call: 0, body }));
+    assert_eq!(cluster.policies(follower, 1), [(0, PassOn)]);
+}
+
+#[test]
 fn members_that_all_have_the_same_trouble_stay_open() {
     let (mut cluster, ..) = Cluster::led();
     for member in cluster.members.values_mut() {

@@ -82,10 +82,18 @@ impl Availability {
         self.progress.leader_commit = index;
     }
 
-    /// Records a peer's answer to the question that was asked at `asked_at`.
-    pub(crate) fn handle_answer(&mut self, from: u64, asked_at: Duration, others_serve: bool) {
-        let is_own = |it: &&mut Inquiry| (it.began..=it.asked_at).contains(&asked_at);
-        let Some(inquiry) = self.inquiry.as_mut().filter(is_own) else {
+    /// Records a peer's answer to the question that was asked at `asked_at`, unless that is too long ago to be evidence.
+    pub(crate) fn handle_answer(
+        &mut self,
+        cx: &Context,
+        (from, asked_at): (u64, Duration),
+        others_serve: bool,
+    ) {
+        let is_current = |it: &&mut Inquiry| {
+            (it.began..=it.asked_at).contains(&asked_at)
+                && cx.now < asked_at + cx.config.election_timeout * EVIDENCE_TIMEOUTS
+        };
+        let Some(inquiry) = self.inquiry.as_mut().filter(is_current) else {
             return;
         };
         inquiry.answered.insert(from, asked_at);
