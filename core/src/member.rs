@@ -180,9 +180,7 @@ impl Member {
                 known,
                 version,
             } => self.handle_handshake((from, directory), known, version),
-            Input::Draining(is_draining) => {
-                self.requests.leader_transfer.offers.is_draining = is_draining
-            }
+            Input::Draining(is_draining) => self.cluster.availability.is_draining = is_draining,
             Input::PeerGone(peer) => self.handle_peer_gone(peer),
             Input::PeerUnreachable { message, reason } => self.handle_unreachable(message, reason),
             Input::PeerProgress(peer) => cx.update_link(peer, |it| it.progressed_at = now),
@@ -426,7 +424,8 @@ impl Member {
             Ok(has_more) => has_work |= has_more,
             Err(last) => self.stop(last),
         }
-        has_work |= self.poll_leader_transfer() || self.poll_drop_out();
+        let condition = self.condition();
+        has_work |= self.poll_leader_transfer(condition) || self.poll_drop_out();
         let is_raft_leader = metrics::leads(&self.cx.raft);
         let (comparisons, is_corrupt) = (
             self.cluster.corruption_check.comparisons(),
@@ -446,7 +445,7 @@ impl Member {
         let is_busy = is_raft_leader
             || self.is_stopped
             || self.storage.wal_stall.has_unsynced_vote()
-            || !self.condition().may_vote();
+            || !condition.may_vote();
         has_work |= self.cluster.election_timer.poll(
             &self.cx,
             !is_busy && self.cluster.corruption_check.may_campaign(&self.cx),

@@ -276,13 +276,14 @@ impl Server {
             membership_log: shared.membership_log.clone(),
             conflicts: shared.conflicts.clone(),
             troubles: shared.troubles.clone(),
-            condition_changes: Arc::default(),
+            condition: Default::default(),
             data_dir: config.data_dir.clone(),
             ready,
         };
-        let changes = member.start_on(&peers, stop);
+        let condition = member.condition.subscribe();
+        member.start_on(&peers, stop);
         let published = readiness.recv().map_err(|_| first_failure(&stopped))??;
-        let handle = MemberHandle::new(calls.clone(), published).with_condition_changes(changes);
+        let handle = MemberHandle::new(calls.clone(), published).with_condition(condition);
         let _monitors = shared.spawn_monitors(config, &data, wal_reader, &handle)?;
         wait_until_voting(config, identity, &handle, &shared, &stopped)?;
         wait_until_ready(config, &handle, &readiness, &queues, &stopped)?;
@@ -310,14 +311,11 @@ impl Server {
     /// Calls `report` once this member has joined its cluster and caught up, which may be at once or never.
     pub fn when_ready(&self, report: impl FnOnce() + Send + 'static) {
         let member = self.member.clone();
-        let is_ready = move || !member.published().condition.is_catching_up;
-        if is_ready() {
+        if !member.published().condition.is_catching_up {
             return report();
         }
         self.connections.runtime().spawn(async move {
-            while !is_ready() {
-                tokio::time::sleep(condition_monitor::POLL_INTERVAL).await;
-            }
+            member.wait_for_condition(|it| !it.is_catching_up).await;
             // The socket of the service manager may be full.
             tokio::task::spawn_blocking(report);
         });

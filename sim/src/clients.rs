@@ -12,6 +12,7 @@ pub(crate) mod backups;
 pub(crate) mod client;
 mod disaster_recovery;
 pub(crate) mod general;
+pub(crate) mod go_client;
 pub(crate) mod keys;
 pub(crate) mod leases;
 pub(crate) mod locks;

@@ -209,7 +209,7 @@ impl Member {
         {
             self.cluster
                 .availability
-                .handle_leader_commit(commit.index());
+                .handle_leader_commit(append.vote.leader_id.term, commit.index());
         }
         if self.refuses_in_trouble((from, call), &request) {
             return;

@@ -91,6 +91,7 @@ impl Member {
                     self.requests.leader_transfer.handle_transfer(cx, token, to)
                 }
                 ClientRequest::StepDown => {
+                    self.cluster.availability.is_stopping = true;
                     self.requests.leader_transfer.handle_step_down(cx, token)
                 }
                 ClientRequest::Defragment => self.storage.checkpoints.handle_defragment(token),

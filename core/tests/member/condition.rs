@@ -89,6 +89,47 @@ fn a_member_that_gets_heartbeats_but_no_entries_lags() {
 }
 
 #[test]
+fn a_member_that_falls_behind_slowly_passes_calls_on_once_they_would_time_out_and_stays_open() {
+    let mut cluster = Cluster::new(3);
+    for id in 1..=3 {
+        let mut settings = settings(id, 3, 1);
+        settings.limits.read_bytes = 1;
+        cluster.start_with(settings);
+    }
+    cluster.pass(Duration::from_secs(5));
+    let leader = cluster.leader().expect("a leader");
+    let follower = leader % 3 + 1;
+    cluster.starved = Some(follower);
+    let (first, mut policies) = (cluster.members[&leader].published().committed, Vec::new());
+    // Twice a second, two entries are written, and one reaches the follower.
+    for turn in 0..120 {
+        (0..2).for_each(|it| cluster.put(leader, 2 * turn + it, "k"));
+        for _ in 0..10 {
+            cluster.pass(STEP);
+            for sent in std::mem::take(&mut cluster.missed_appends) {
+                let Body::Request(PeerRequest::Append(rpc) | PeerRequest::AppendInOrder(rpc)) =
+                    &sent.2.body
+                else {
+                    continue;
+                };
+                match rpc.prev_log_id.is_none_or(|it| it.index < first + turn) {
+                    true => cluster.wire.push_back(sent),
+                    false => cluster.missed_appends.push_back(sent),
+                }
+            }
+            let policy = cluster.members[&follower].published().condition.clients;
+            policies.push((turn / 2, policy));
+        }
+    }
+    policies.dedup_by_key(|it| it.1);
+    assert!(cluster.revision(follower) > 100);
+    assert!(
+        matches!(policies[..], [(0, Serve), (10..25, PassOn)]),
+        "{policies:?}"
+    );
+}
+
+#[test]
 fn a_member_that_has_dropped_out_closes_at_once_and_opens_when_it_has_caught_up() {
     let (mut cluster, leader, follower) = Cluster::led();
     cluster.handle(

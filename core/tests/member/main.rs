@@ -170,6 +170,8 @@ struct Cluster {
     lease_responses: Vec<PeerMessage>,
     /// A member that gets heartbeats, but no entries.
     starved: Option<u64>,
+    /// The appends that it has not got.
+    missed_appends: VecDeque<(u64, u64, PeerMessage)>,
     /// Whether messages are reordered.
     reorders: bool,
     rng_state: u64,
@@ -239,6 +241,7 @@ impl Cluster {
             result_bytes_max: 0,
             lease_responses: Vec::new(),
             starved: None,
+            missed_appends: VecDeque::new(),
             reorders: false,
             rng_state: 1,
         };
@@ -455,7 +458,7 @@ impl Cluster {
             return;
         }
         if self.starved == Some(to) && message.is_bulk() {
-            return;
+            return self.missed_appends.push_back((from, to, message));
         }
         let compares = matches!(message.body, Body::Request(PeerRequest::Compare(_)));
         if compares && [Some(from), Some(to)].contains(&self.mute) {

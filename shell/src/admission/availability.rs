@@ -7,7 +7,6 @@
 use std::time::Duration;
 
 use http::HeaderMap;
-use metastore_core::api::condition::ClientPolicy;
 use metastore_core::state::published::Published;
 use tonic::Status;
 
@@ -48,7 +47,7 @@ pub(super) fn check(
         && !method.served.without_data
     {
         return Err(
-            match call.may_be_passed_on() && condition.clients != ClientPolicy::Serve {
+            match call.may_be_passed_on() && condition.passes_calls_on() {
                 true => status::no_leader(),
                 false => status::from_request_error(&error),
             },
@@ -71,8 +70,9 @@ fn is_repeated(method: &Method) -> bool {
     (method.kind != CallKind::LongLived || is_lock) && !method.served.without_data
 }
 
-/// Whether this may be a watch that this member has just passed on. One that requires a leader outlives it by three election
-/// timeouts, of which the first has passed before any is passed on. It must not end sooner because it has come back.
+/// Whether a watch may be one that this member has just passed on, and that has come back because its client has no other
+/// endpoint. Had it stayed, it would have got `no leader` only after three election timeouts without one. Passing on begins
+/// after the first of them, so the watch is admitted during the other two.
 fn may_be_resumed(context: &Context, method: &Method, headers: &HeaderMap) -> bool {
     let is_recent = |time| time <= 2 * context.limits.election_timeout;
     method.kind == CallKind::Watch

@@ -33,7 +33,8 @@ struct Reported {
 impl SpaceReport {
     /// What has filled the store. `None` without a NOSPACE alarm, and until another thread has found it out.
     fn largest_prefixes(self: &Arc<Self>, published: &Arc<Published>) -> Option<String> {
-        let alarm = published.alarms().find(|it| it.until_bytes.is_some())?;
+        let alarm = published.alarms().find(|it| it.until_bytes.is_some());
+        let alarm = alarm.filter(|_| published.limits.broken_disk.is_none())?;
         let subject = Some((*alarm, published.view.compact_revision()));
         let mut reported = self.0.lock();
         if reported.subject != subject {

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
+use metastore_core::api::condition::Condition;
 use metastore_core::api::error::RequestError;
 use metastore_core::api::response::MemberInfo;
 use metastore_core::api::standing::Yielded;
@@ -19,7 +20,7 @@ use metastore_core::state::published::Published;
 use metastore_core::storage::wal::Record;
 use metastore_disk::data_dir::yielded;
 use metastore_disk::files::RealFiles;
-use tokio::sync::Notify;
+use tokio::sync::watch;
 
 use self::call_batch::CallBatch;
 use super::compacted_views::CompactedViews;
@@ -73,7 +74,7 @@ pub(crate) struct Driver {
     pub(crate) membership_log: MembershipLog,
     pub(crate) conflicts: Conflicts,
     pub(crate) troubles: Troubles,
-    pub(crate) condition_changes: Arc<Notify>,
+    pub(crate) condition: watch::Sender<Condition>,
     pub(crate) data_dir: PathBuf,
     pub(crate) group_commit: GroupCommit,
     pub(crate) metrics: MemberMetrics,
@@ -315,7 +316,7 @@ impl Driver {
         drop(before);
         let replaced = self.published.swap(Arc::clone(&published));
         if published.condition != replaced.condition {
-            self.condition_changes.notify_one();
+            self.condition.send_replace(published.condition);
         }
         if let Some(compactions) = &self.compactions
             && published.view.compact_revision() != replaced.view.compact_revision()

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use arc_swap::{ArcSwap, Guard};
 use metastore_core::api::command::Command;
-use metastore_core::api::condition::{ClientPolicy, UNAVAILABLE};
+use metastore_core::api::condition::{Condition, UNAVAILABLE};
 use metastore_core::api::error::RequestError;
 use metastore_core::api::join::{Answer, Question};
 use metastore_core::api::lease::{LeaseRequestKind, LeaseResponse};
@@ -19,7 +19,7 @@ use metastore_core::raft::PeerMessage;
 use metastore_core::state::StateView;
 use metastore_core::state::published::Published;
 use metastore_core::storage::directories::Directories;
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::{oneshot, watch};
 
 use super::lock_call::LockCall;
 use super::pending_calls::{MemberResponse, PendingCall, Token};
@@ -108,11 +108,15 @@ impl MemberCall {
 pub(crate) struct MemberHandle {
     queue: CallQueue,
     published: Arc<ArcSwap<Published>>,
-    /// See [`Self::stuck_for`]. 0 if it is not stuck.
-    stuck_seconds: Arc<AtomicU64>,
-    /// See [`Self::passing_for`]. 0 if no streams are passed on.
-    passing_seconds: Arc<AtomicU64>,
-    condition_changes: Arc<Notify>,
+    condition: watch::Receiver<Condition>,
+    observed: Arc<Observed>,
+}
+
+/// What the condition monitor has counted, in seconds. The core cannot report either.
+#[derive(Default)]
+struct Observed {
+    stuck: AtomicU64,
+    passing: AtomicU64,
 }
 
 /// Tells the member if the handler of a proposal is dropped before its response.
@@ -132,21 +136,27 @@ impl MemberHandle {
         Self {
             queue,
             published,
-            stuck_seconds: Arc::default(),
-            passing_seconds: Arc::default(),
-            condition_changes: Arc::default(),
+            condition: watch::channel(Condition::default()).1,
+            observed: Arc::default(),
         }
     }
 
-    /// `changes` is what the member thread notifies when it has published another condition.
-    pub(crate) fn with_condition_changes(mut self, changes: Arc<Notify>) -> Self {
-        self.condition_changes = changes;
-        self
+    /// `condition` is where the member thread puts each condition that it has published.
+    pub(crate) fn with_condition(self, condition: watch::Receiver<Condition>) -> Self {
+        Self { condition, ..self }
     }
 
-    /// Resolves when another condition has been published. Only one task may wait for that.
-    pub(crate) async fn condition_changed(&self) {
-        self.condition_changes.notified().await;
+    /// The condition that [`Self::wait_for_condition`] sees. It follows that of the published view within a moment.
+    pub(crate) fn condition(&self) -> Condition {
+        *self.condition.borrow()
+    }
+
+    /// Resolves when the published condition satisfies `is_met`, which is never if the member ends before.
+    pub(crate) async fn wait_for_condition(&self, is_met: impl Fn(Condition) -> bool) {
+        let mut condition = self.condition.clone();
+        if condition.wait_for(|it| is_met(*it)).await.is_err() {
+            std::future::pending().await
+        }
     }
 
     /// Proposes a command and returns its response.
@@ -279,33 +289,34 @@ impl MemberHandle {
         self.queue.receive_count()
     }
 
-    /// How long the member thread has not stepped, if that is longer than a request timeout. The core cannot report this.
+    /// How long the member thread has not stepped, if that is at least a request timeout.
     pub(crate) fn stuck_for(&self) -> Option<Duration> {
-        Some(Duration::from_secs(self.stuck_seconds.load(Relaxed))).filter(|it| !it.is_zero())
-    }
-
-    pub(crate) fn set_stuck_for(&self, time: Option<Duration>) {
-        self.stuck_seconds
-            .store(time.map_or(0, |it| it.as_secs()), Relaxed);
+        seconds(&self.observed.stuck)
     }
 
     /// How long streams have been passed on without a break, rounded up to seconds.
     pub(crate) fn passing_for(&self) -> Option<Duration> {
-        Some(Duration::from_secs(self.passing_seconds.load(Relaxed))).filter(|it| !it.is_zero())
+        seconds(&self.observed.passing)
+    }
+
+    pub(crate) fn set_stuck_for(&self, time: Duration) {
+        self.observed.stuck.store(time.as_secs(), Relaxed);
     }
 
     pub(crate) fn set_passing_for(&self, time: Duration) {
-        self.passing_seconds.store(time.as_secs(), Relaxed);
+        self.observed.passing.store(time.as_secs(), Relaxed);
     }
 
-    /// Whether the calls that may be passed on to another member are.
+    /// See [`Condition::passes_calls_on`]. A member whose thread is stuck does so too.
     pub(crate) fn passes_calls_on(&self) -> bool {
-        self.published().condition.clients != ClientPolicy::Serve || self.stuck_for().is_some()
+        self.published().condition.passes_calls_on() || self.stuck_for().is_some()
     }
 
-    /// The same for requests to the lessor. They need neither this member's disk nor its state, but only its leader.
+    /// See [`Condition::passes_renewals_on`]. A member whose thread is stuck does so too.
     pub(crate) fn passes_renewals_on(&self) -> bool {
-        self.passes_calls_on() && (self.published().leader.is_none() || self.stuck_for().is_some())
+        let published = self.published();
+        let has_leader = published.leader.is_some();
+        published.condition.passes_renewals_on(has_leader) || self.stuck_for().is_some()
     }
 
     fn request(
@@ -341,6 +352,10 @@ impl MemberHandle {
             }
         }
     }
+}
+
+fn seconds(count: &AtomicU64) -> Option<Duration> {
+    Some(Duration::from_secs(count.load(Relaxed))).filter(|it| !it.is_zero())
 }
 
 /// Whether a proposal with this result counts as applied in the metrics.

@@ -157,16 +157,15 @@ pub(crate) async fn dispatch_responses(thread: usize, queue: ResponseQueue) {
     }
 }
 
-/// Ends calls that have waited for longer than `timeout` while the member thread took nothing from its queue. Runs on
+/// Ends calls that have waited for longer than `timeout` while the member thread is stuck. Runs on
 /// each connection thread.
 ///
 /// The member ends every request by its deadline. But a member thread that hangs, because its disk does, cannot: then
 /// this task tells clients to try another member.
 pub(crate) async fn fail_stalled_calls(member: MemberHandle, timeout: Duration) {
-    let mut detector = StallDetector::default();
     loop {
         tokio::time::sleep(timeout / CHECKS_PER_TIMEOUT).await;
-        let stalled = detector.check(member.receive_count());
+        let stalled = member.stuck_for().is_some();
         for waker in PENDING.with_borrow_mut(|pending| pending.check(stalled)) {
             waker.wake();
         }
@@ -174,27 +173,6 @@ pub(crate) async fn fail_stalled_calls(member: MemberHandle, timeout: Duration) 
 }
 
 const CHECKS_PER_TIMEOUT: u32 = 8;
-
-/// Counts the checks since the member thread last took calls.
-#[derive(Default)]
-struct StallDetector {
-    receive_count: u64,
-    checks: u32,
-}
-
-impl StallDetector {
-    /// Whether the member thread has taken nothing for the whole timeout.
-    fn check(&mut self, receive_count: u64) -> bool {
-        if receive_count != self.receive_count {
-            *self = Self {
-                receive_count,
-                checks: 0,
-            };
-        }
-        self.checks = self.checks.saturating_add(1);
-        self.checks > CHECKS_PER_TIMEOUT
-    }
-}
 
 impl PendingCalls {
     /// Counts a check. If the member thread has stalled, ends the calls that have waited for the whole timeout, and
@@ -427,15 +405,6 @@ mod tests {
         assert!(matches!(poll(&mut responded), Poll::Ready(Ok(_))));
         drop((waiting, responded));
         assert_eq!(used_slots(), 0);
-    }
-
-    #[test]
-    fn a_member_that_takes_any_call_has_not_stalled() {
-        let mut detector = StallDetector::default();
-        assert!((0..CHECKS_PER_TIMEOUT).all(|_| !detector.check(7)));
-        assert!(detector.check(7));
-        assert!((0..CHECKS_PER_TIMEOUT).all(|_| !detector.check(8)));
-        assert!(detector.check(8));
     }
 
     #[test]

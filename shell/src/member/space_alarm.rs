@@ -13,6 +13,13 @@ pub(super) fn report(before: &Published, now: &Published) {
         _ => return,
     };
     let member_id = format!("{:x}", alarm.member_id);
+    if now.limits.broken_disk.is_some() {
+        return tracing::warn!(
+            member_id,
+            "writes that add data are rejected, because a quorum needs member {member_id}, whose disk is broken. Mend \
+             that disk, or bring back the members that are missing; `metastore status` names them"
+        );
+    }
     if !now.usage.is_nearly_full(now.limits) {
         return tracing::warn!(
             needed = alarm.refused_bytes,

@@ -21,7 +21,7 @@ use tokio_util::either::Either;
 use super::connections::{AcceptedConnection, ConnectionOptions, stopped};
 use super::early_resets::EarlyResets;
 use super::router::Router;
-use super::{condition_monitor, http2, one_chunk};
+use super::{http2, one_chunk};
 use crate::auth::ConnectionAuth;
 use crate::clients::{Clients, Refusal};
 use crate::config::Side;
@@ -210,9 +210,12 @@ async fn serve_requests(
     }
 }
 
+/// How often a connection that waits for the end of a drain or of a closing looks for that.
+const REOPEN_INTERVAL: Duration = Duration::from_millis(100);
+
 async fn reopened(clients: &Clients) {
     while clients.refusal().is_some() {
-        tokio::time::sleep(condition_monitor::POLL_INTERVAL).await;
+        tokio::time::sleep(REOPEN_INTERVAL).await;
     }
 }
 

@@ -13,9 +13,6 @@ use crate::transport::shutdown::PassedStreams;
 /// How often streams are passed on, and the member thread is checked. A client that has no other endpoint comes back each time.
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// How often a connection or a start that waits for another condition looks at it.
-pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(100);
-
 /// Runs for as long as the server does.
 pub(super) async fn run(context: Context, clients: Clients) {
     let (member, timeout) = (&context.member, context.limits.request_timeout);
@@ -23,7 +20,7 @@ pub(super) async fn run(context: Context, clients: Clients) {
     // These times are sums of intervals, because the clock also runs while the whole process is paused.
     let (mut receive_count, mut silent_for, mut passing_for) = (0, Duration::ZERO, Duration::ZERO);
     loop {
-        let condition = member.published().condition;
+        let condition = member.condition();
         clients.set_closed(condition);
         report(before, condition);
         let begins =
@@ -35,18 +32,19 @@ pub(super) async fn run(context: Context, clients: Clients) {
             let count = member.receive_count();
             let is_silent = std::mem::replace(&mut receive_count, count) == count;
             silent_for = (silent_for + INTERVAL) * u32::from(is_silent);
-            member.set_stuck_for(Some(silent_for).filter(|it| *it >= timeout));
+            member.set_stuck_for(silent_for * u32::from(silent_for >= timeout));
             passing_for = (passing_for + INTERVAL) * u32::from(member.passes_calls_on());
             member.set_passing_for(passing_for);
             if !passing_for.is_zero() {
                 clients.pass_streams_on(PassedStreams {
                     renewals: member.passes_renewals_on(),
-                    watches_with_tokens: passing_for >= timeout,
+                    // Their clients log in first, and give the watch up if that fails, as it does without a quorum.
+                    watches_with_tokens: passing_for >= timeout && !condition.is_cut_off,
                 });
             }
         }
         // Both results mean that there is something to do.
-        let _ = timeout_at(next_check, member.condition_changed()).await;
+        let _ = timeout_at(next_check, member.wait_for_condition(|it| it != condition)).await;
     }
 }
 

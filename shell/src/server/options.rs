@@ -101,6 +101,7 @@ fn member_attributes(config: &Config, identity: &MemberIdentity) -> MemberAttrib
         client_urls: client_urls.map(Url::to_string).collect(),
         memory_quota_bytes: 0,
         disk_quota_bytes: 0,
+        has_broken_disk: false,
         member_list: config.member_list(),
         directory_id: identity.directory_id(),
         backend_quota_bytes: config.quota_backend_bytes.unwrap_or_default(),

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
+use metastore_core::api::condition::Condition;
 use metastore_core::config::MemberConfig;
 use metastore_core::member::{Input, Member, Recovered, Stop};
 use metastore_core::mvcc::View;
@@ -15,7 +16,7 @@ use metastore_core::survey::joiner::Owner;
 use metastore_disk::files::Files;
 use metastore_disk::store::StoreFiles;
 use metastore_disk::wal_file::Wal;
-use tokio::sync::{Notify, watch};
+use tokio::sync::watch;
 
 use super::Stopped;
 use super::connections::ThreadQueues;
@@ -121,19 +122,16 @@ pub(super) struct MemberThread {
     pub(super) membership_log: MembershipLog,
     pub(super) conflicts: Conflicts,
     pub(super) troubles: Troubles,
-    pub(super) condition_changes: Arc<Notify>,
+    pub(super) condition: watch::Sender<Condition>,
     pub(super) data_dir: PathBuf,
     pub(super) ready: SyncSender<Readiness>,
 }
 
 impl MemberThread {
-    /// Returns what the member notifies when it has published another condition.
-    pub(super) fn start_on(self, thread: &PeerThread, stopped: Sender<Stopped>) -> Arc<Notify> {
-        let changes = Arc::clone(&self.condition_changes);
+    pub(super) fn start_on(self, thread: &PeerThread, stopped: Sender<Stopped>) {
         thread.run_member(Box::new(|| {
             Box::pin(self.run_and_report(EventLoop::default(), stopped))
         }));
-        changes
     }
 
     async fn run_and_report(self, waiter: impl Waiter, stopped: Sender<Stopped>) {
@@ -167,6 +165,7 @@ impl MemberThread {
             }
         };
         let published = Arc::new(ArcSwap::from_pointee(member.published().clone()));
+        self.condition.send_replace(member.published().condition);
         // The start may have stopped waiting.
         let _ = self.ready.send(Ok(Arc::clone(&published)));
         let queues = self.queues.into_iter();
@@ -191,7 +190,7 @@ impl MemberThread {
             membership_log: self.membership_log,
             conflicts: self.conflicts,
             troubles: self.troubles,
-            condition_changes: self.condition_changes,
+            condition: self.condition,
             data_dir: self.data_dir,
             group_commit: GroupCommit::new(self.origin),
             compaction_hasher: self.compaction_hasher,

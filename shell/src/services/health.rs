@@ -2,11 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
-use std::sync::Arc;
-use std::time::Duration;
 
 use futures_util::{Stream, stream};
-use metastore_core::api::condition::Corruption;
+use metastore_core::api::condition::{Condition, Corruption};
 use metastore_proto::health::health_check_response::ServingStatus;
 use metastore_proto::health::health_server::Health;
 use metastore_proto::health::{
@@ -15,19 +13,16 @@ use metastore_proto::health::{
 use tonic::{Request, Response, Status};
 
 use super::until_stopped::until_stopped;
-use crate::admission::{AdmittedRequest, Context};
-
-/// How often a stream looks for a change.
-const WATCH_INTERVAL: Duration = Duration::from_millis(250);
+use crate::admission::AdmittedRequest;
 
 /// The service.
 pub(crate) struct HealthService {
     pub(crate) request: AdmittedRequest,
 }
 
-/// Clients make no calls to a member that does not serve. So one that is merely without a quorum serves, as in etcd.
-fn serving_status(context: &Context) -> ServingStatus {
-    let condition = context.published().condition;
+/// A client that checks health sends no calls to a member that is not serving. A member without a quorum therefore counts as
+/// serving, as in etcd: it still answers serializable reads.
+fn serving_status(condition: Condition) -> ServingStatus {
     match condition.is_closed() || condition.corruption == Corruption::Confirmed {
         true => ServingStatus::NotServing,
         false => ServingStatus::Serving,
@@ -48,7 +43,7 @@ impl Health for HealthService {
     ) -> Result<Response<HealthCheckResponse>, Status> {
         if request.into_inner().service.is_empty() {
             Ok(Response::new(response(serving_status(
-                &self.request.context,
+                self.request.context.member.condition(),
             ))))
         } else {
             Err(Status::not_found("unknown service"))
@@ -61,7 +56,7 @@ impl Health for HealthService {
     ) -> Result<Response<HealthListResponse>, Status> {
         let statuses = BTreeMap::from([(
             String::new(),
-            response(serving_status(&self.request.context)),
+            response(serving_status(self.request.context.member.condition())),
         )]);
         Ok(Response::new(HealthListResponse { statuses }))
     }
@@ -73,18 +68,17 @@ impl Health for HealthService {
         request: Request<HealthCheckRequest>,
     ) -> Result<Response<Self::WatchStream>, Status> {
         let known = request.into_inner().service.is_empty();
-        let context = Arc::clone(&self.request.context);
-        let statuses = stream::unfold((context, None), move |(context, sent)| async move {
-            loop {
-                let status = match known {
-                    true => serving_status(&context),
-                    false => ServingStatus::ServiceUnknown,
-                };
-                if sent != Some(status) {
-                    return Some((Ok(response(status)), (context, Some(status))));
-                }
-                tokio::time::sleep(WATCH_INTERVAL).await;
-            }
+        let status_of = move |condition| match known {
+            true => serving_status(condition),
+            false => ServingStatus::ServiceUnknown,
+        };
+        let member = self.request.context.member.clone();
+        let statuses = stream::unfold((member, None), move |(member, sent)| async move {
+            member
+                .wait_for_condition(|it| Some(status_of(it)) != sent)
+                .await;
+            let status = status_of(member.condition());
+            Some((Ok(response(status)), (member, Some(status))))
         });
         Ok(Response::new(Box::pin(until_stopped(
             &self.request.call,

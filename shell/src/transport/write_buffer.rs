@@ -70,10 +70,23 @@ struct Turn {
     calls: usize,
     /// The socket has no more, and will wake the task. h2 tries to read before each call that it hands out.
     is_drained: bool,
+    /// It has read for the first time in [`PAUSE`].
+    follows_pause: bool,
     /// It could have done more.
     is_cut_short: bool,
     /// It has stopped reading until the client does.
     waits_for_client: bool,
+}
+
+impl Turn {
+    fn is_used_up(&self) -> bool {
+        let turns = if self.follows_pause {
+            TURNS_AFTER_PAUSE
+        } else {
+            1
+        };
+        self.calls >= turns * TURN_CALLS || self.read_bytes >= turns * TURN_READ_BYTES
+    }
 }
 
 /// Bytes that are read at once beyond the present frame. A call can be as short as some twenty bytes.
@@ -82,6 +95,11 @@ const READ_BYTES: usize = 4 << 10;
 /// A connection reads no more in a turn after so many calls or bytes.
 const TURN_CALLS: usize = 32;
 const TURN_READ_BYTES: usize = 64 << 10;
+
+/// After a pause, a turn is so many times longer. If it was this process that paused, calls have piled up, and their
+/// cancellations behind them. A write must not begin before its cancellation has been read.
+const TURNS_AFTER_PAUSE: usize = 16;
+const PAUSE: Duration = Duration::from_millis(500);
 
 /// Calls that are read from a client that reads nothing.
 const BLOCKED_CALLS_MAX: usize = 256;
@@ -299,7 +317,8 @@ impl SocketState {
         let polled = Pin::new(&mut self.io).poll_read(cx, read);
         self.turn.is_drained = polled.is_pending();
         ready!(polled)?;
-        self.last_read = Instant::now();
+        let before = std::mem::replace(&mut self.last_read, Instant::now());
+        self.turn.follows_pause |= self.last_read - before >= PAUSE;
         let bytes = read.filled();
         self.turn.read_bytes += bytes.len();
         if !self.preface.is_complete() {
@@ -400,7 +419,7 @@ impl AsyncRead for BufferedSocket {
                 socket.turn.waits_for_client = true;
                 return Poll::Pending;
             }
-            if socket.turn.calls >= TURN_CALLS || socket.turn.read_bytes >= TURN_READ_BYTES {
+            if socket.turn.is_used_up() {
                 socket.turn.is_cut_short = true;
                 return Poll::Pending;
             }

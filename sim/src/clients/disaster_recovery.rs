@@ -6,7 +6,6 @@ use metastore_core::api::error::RequestError;
 use metastore_core::member::Recovered;
 use metastore_core::mvcc::View;
 use metastore_core::raft::{self, Force, RESTORED_INDEX, RecoveredLog};
-use metastore_core::state::disk_quota::NO_PUTS_QUOTA_BYTES;
 use metastore_proto::etcdserverpb::PutRequest;
 
 use crate::cluster::Cluster;
@@ -139,12 +138,10 @@ fn serve(
         let put = Request::Put(put);
         let response = lone.propose(put.clone())?;
         // This process publishes no attributes, so the quotas of the last one stay.
-        let has_stopped_puts =
-            (published.limits.backend).is_some_and(|it| it.bytes == NO_PUTS_QUOTA_BYTES);
         let is_full = matches!(response, Err(RequestError::NoSpace(_)))
             && (cluster.world.quota_bytes.is_some()
                 || cluster.world.machine_faults > 0
-                || has_stopped_puts);
+                || published.limits.broken_disk.is_some());
         if let (Err(error), None, false) = (response, published.alarms().next(), is_full) {
             return Err(format!("it rejects a write: {error:?}"));
         }

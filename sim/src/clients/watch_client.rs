@@ -273,7 +273,7 @@ impl WatchClient {
 }
 
 /// The response as a client decodes it.
-fn decoded(response: &Response) -> WatchResponse {
+pub(super) fn decoded(response: &Response) -> WatchResponse {
     let stamp = ResponseHeader::default();
     let mut bytes = Vec::with_capacity(response.encoded_len(&stamp));
     match response

@@ -231,7 +231,7 @@ impl Cluster {
                 voters.len().saturating_sub(1) / 2,
             ),
         ];
-        let found = [published.limits.backend, published.limits.memory].map(|it| Some(it?.bytes));
+        let found = [published.limits.on_disk(), published.limits.memory].map(|it| Some(it?.bytes));
         match found == expected {
             true => Ok(()),
             false => {

@@ -1,6 +1,6 @@
 //! A member names a leader only while it is in contact, and looks for its peers while it has none.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use metastore_core::member::{Input, Member, Output};
@@ -16,6 +16,10 @@ pub(super) struct Contact {
     /// The member holds the messages of a new peer until the write with this ticket has stored its directory id.
     holds_until: Option<u64>,
     stores_directories: bool,
+    /// The peers whose messages may be held. One of them may have become a stranger when its turn comes.
+    held: BTreeSet<u64>,
+    /// Whether held messages are handled in this step.
+    is_releasing: bool,
     leaderless_since: Option<Duration>,
     /// When it last asked its peers for the member list.
     asked: Option<Duration>,
@@ -55,6 +59,7 @@ impl Monitor for Contact {
             message,
         } = input
         {
+            self.held.insert(*from);
             let is_stranger = step.published.members.iter().all(|it| it.id != *from);
             let is_handled = step.published.wal_stalled_for.is_none()
                 && step.published.applied > 0
@@ -76,6 +81,7 @@ impl Monitor for Contact {
             }
             Input::Written { up_to, .. } if self.holds_until.is_some() => {
                 self.heard.values_mut().for_each(|at| *at = step.now);
+                self.is_releasing = true;
                 self.holds_until.take_if(|ticket| *ticket <= *up_to);
             }
             _ => {}
@@ -83,6 +89,10 @@ impl Monitor for Contact {
     }
 
     fn output(&mut self, step: &Step<'_>, output: &Output) -> Verdict {
+        if let Output::Publish(published) = output {
+            let is_listed = |id: &u64| published.members.iter().any(|it| it.id == *id);
+            self.has_doubts |= self.is_releasing && !self.held.iter().all(is_listed);
+        }
         match output {
             Output::Disk(DiskOp::Directories(_)) => self.stores_directories = true,
             Output::Disk(DiskOp::Write { ticket, .. }) if self.stores_directories => {
@@ -116,6 +126,10 @@ impl Monitor for Contact {
     }
 
     fn end_step(&mut self, step: &Step<'_>, member: &Member) -> Verdict {
+        self.is_releasing = false;
+        if self.holds_until.is_none() {
+            self.held.clear();
+        }
         // The last view may still list a member whose removal is in the log. That member is no longer asked.
         let (applied_at, newest_at) = member.memberships_at();
         let changing = (applied_at != newest_at).then(|| member.memberships());

@@ -18,6 +18,7 @@ use metastore_core::api::error::RequestError;
 use metastore_core::api::membership::MembershipChange;
 
 use super::majority::voters;
+use super::routine::sick_member;
 use crate::clients::client::Client;
 use crate::clients::membership::{change_membership, remove};
 use crate::cluster::{COMPARISON_INTERVAL, Cluster};
@@ -111,6 +112,9 @@ async fn follow(cluster: &Rc<Cluster>, plan: &Plan) -> Result<(), String> {
     let mut client = Client::new(Rc::clone(cluster), OPERATOR);
     refuses(&mut client, member).await?;
     others_serve(&mut client, member).await?;
+    if plan.has_majority() {
+        sick_member::beside_corrupt(cluster, member).await;
+    }
     if plan.has_majority() && cluster.world.seed.is_multiple_of(2) {
         // The `contract` checker watches when a corrupt member without a leader campaigns.
         let alone = BTreeSet::from([member]);

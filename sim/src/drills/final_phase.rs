@@ -44,6 +44,9 @@ async fn steps(cluster: &Rc<Cluster>) -> Result<(), Failure> {
     if cluster.world.machine_faults > 0 && !has_quota && cluster.world.message_ms_max == 1 {
         routine::machine::succeed(cluster).await?;
     }
+    if cluster.world.sick_members > 0 && !has_quota && cluster.world.message_ms_max == 1 {
+        routine::sick_member::succeed(cluster).await?;
+    }
     if has_quota && cluster.world.message_ms_max == 1 {
         full_store::stays_within_quotas(cluster).await?;
     }

@@ -31,6 +31,7 @@ use crate::story::event::Kind;
 
 pub(crate) mod machine;
 pub(crate) mod network;
+pub(crate) mod sick_member;
 mod store;
 pub(crate) mod values;
 

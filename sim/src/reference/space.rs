@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use metastore_core::api::alarm::Alarm;
-use metastore_core::api::command::{Command, MemberAttributes, Request};
+use metastore_core::api::command::{Command, Request};
 use metastore_core::api::error::{AuthError, PrefixFull, SpaceError};
 use metastore_core::api::key::KeyRange;
 use metastore_core::auth::Access;
@@ -41,13 +41,15 @@ impl Model {
         let present = || voters().filter(|it| !absent.contains(&it.member_id));
         let quorum = (present().count() + absent.len()) / 2 + 1;
         let spared = present().count().saturating_sub(quorum);
-        let of_quorum = |bytes: fn(&MemberAttributes) -> u64| {
-            let quotas = BTreeSet::from_iter(present().map(|it| (bytes(it), it.member_id)));
-            quotas.into_iter().filter(|it| it.0 > 0).nth(spared)
-        };
+        let memory = BTreeSet::from_iter(present().map(|it| (it.memory_quota_bytes, it.member_id)));
+        let memory = memory.into_iter().filter(|it| it.0 > 0).nth(spared);
         let configured = voters().map(|it| (it.backend_quota_bytes, it.member_id));
         let configured = configured.filter(|it| it.0 > 0).min();
-        let disk = of_quorum(|it| it.disk_quota_bytes);
+        let broken = Vec::from_iter(present().filter(|it| it.has_broken_disk));
+        let sound = present().filter(|it| !it.has_broken_disk && it.disk_quota_bytes > 0);
+        let disks = BTreeSet::from_iter(sound.map(|it| (it.disk_quota_bytes, it.member_id)));
+        // The broken ones are the first that a quorum does without.
+        let disk = disks.into_iter().nth(spared.saturating_sub(broken.len()));
         let limit = |(bytes, member)| Limit { member, bytes };
         Limits {
             backend: configured
@@ -55,7 +57,8 @@ impl Model {
                 .chain(disk)
                 .min_by_key(|it| it.0)
                 .map(limit),
-            memory: of_quorum(|it| it.memory_quota_bytes).map(limit),
+            memory: memory.map(limit),
+            broken_disk: broken.get(spared).map(|it| it.member_id),
         }
     }
 
@@ -120,9 +123,7 @@ impl Model {
     }
 
     fn space_with(&self, usage: Usage, limits: Limits) -> Space<'_> {
-        let backend = limits
-            .backend
-            .map(|it| (usage.bytes, it, SpaceError::Backend));
+        let backend = on_disk(limits).map(|it| (usage.bytes, it, SpaceError::Backend));
         let memory = limits
             .memory
             .map(|it| (usage.memory_bytes, it, SpaceError::Memory));
@@ -170,6 +171,14 @@ impl Model {
             false => Admission::ReadIndex,
         };
         Ok(allowed.map(|()| admission).map_err(AdmissionError::Denied))
+    }
+}
+
+/// A broken disk that a quorum needs has room for nothing.
+fn on_disk(limits: Limits) -> Option<Limit> {
+    match limits.broken_disk {
+        Some(member) => Some(Limit { member, bytes: 0 }),
+        None => limits.backend,
     }
 }
 
@@ -281,7 +290,7 @@ impl Space<'_> {
         let full = self
             .usage
             .bytes
-            .min(self.limits.backend.map_or(u64::MAX, |it| it.bytes));
+            .min(on_disk(self.limits).map_or(u64::MAX, |it| it.bytes));
         Some(Alarm {
             member_id: self.tight(refused_bytes)?.member,
             kind: AlarmType::Nospace.into(),

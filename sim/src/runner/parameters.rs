@@ -29,7 +29,7 @@ macro_rules! number {
 }
 
 /// All parameters. Those whose reduction simplifies a run most come first.
-pub(crate) const ALL: [Parameter; 60] = [
+pub(crate) const ALL: [Parameter; 61] = [
     Parameter {
         name: "fault_phase",
         min: Some(500),
@@ -78,6 +78,7 @@ pub(crate) const ALL: [Parameter; 60] = [
     number!(corrupt_members, Some(0)),
     number!(wiped_members, Some(0)),
     number!(machine_faults, Some(0)),
+    number!(sick_members, Some(0)),
     number!(managed_changes, Some(0)),
     number!(careless_mistakes, None),
     number!(clock_rate_ppm_max, Some(0)),

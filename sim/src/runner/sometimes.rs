@@ -46,6 +46,8 @@ situations! {
     HandedOverStalled = "a leader handed over while its log was stalled",
     RefusedWhileStalled = "a member with a stalled log refused a request",
     DroppedOut = "a member dropped out because of its disks or its memory",
+    PassedOn = "a sick member passed a call of a Go client on",
+    WatchMoved = "a sick member ended the watch of a Go client",
     ForcedNewCluster = "a new cluster was forced on a copy of a disk",
     ForcedUncommitted = "a forced cluster took over entries that were not known to be committed",
     StartedFromRestore = "a cluster was started from a restore",

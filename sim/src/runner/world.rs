@@ -145,6 +145,8 @@ pub(crate) struct World {
     pub(crate) wiped_members: u64,
     /// If not 0, the disks and the memory of single members have faults, and the final phase has so many drills with them.
     pub(crate) machine_faults: u64,
+    /// The number of drills in which one member is sick beside a client like etcd's Go client. They need fast links.
+    pub(crate) sick_members: u64,
     /// The number of changes that a second cluster, in the state `auto`, goes through in the final phase.
     pub(crate) managed_changes: u64,
     /// If not 0, the run consists only of a careless operator who makes this many mistakes. It is never drawn.
@@ -357,6 +359,8 @@ impl World {
             last.between(1, 1_000_000) * u64::from(self.message_ms_max == 1 && last.permille(600));
         self.wiped_members = Rng::new(self.seed, "wipes").permille(200).into();
         self.machine_faults = 2 * u64::from(Rng::new(self.seed, "machines").permille(250));
+        self.sick_members =
+            2 * u64::from(self.message_ms_max == 1 && Rng::new(self.seed, "sick").permille(500));
         self.managed_changes = 4 * u64::from(Rng::new(self.seed, "managed").permille(150));
         let scheduled = self.schedule.last().map_or(0, |fault| fault.number);
         let scheduled = scheduled.max(SCHEDULED_MAX);
@@ -513,7 +517,7 @@ mod tests {
             stall_permille sync_ms_max crash_permille start_crash_permille down_ms_max message_ms_max
             loss_permille duplicate_permille silent_loss connections disk_restarts segment_bytes checkpoint_wal_bytes snapshot_entries
             catch_up_entries clock_rate_ppm_max targeted_fault_permille fragment_bytes size_seed constants_seed election_ms hung_disk_ms coincidence_permille backup_clients
-            other_quota_permille older_release_permille measures_costs drills corrupt_members wiped_members machine_faults managed_changes careless_mistakes auto_promote_learners
+            other_quota_permille older_release_permille measures_costs drills corrupt_members wiped_members machine_faults sick_members managed_changes careless_mistakes auto_promote_learners
             crash_hint_permille false_hint_ms avoider_permille;
             beside seed coverage schedule omitted duration without fixed counts latency_max handovers_max
         );

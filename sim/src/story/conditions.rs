@@ -25,6 +25,7 @@ pub(super) fn of(world: &World) -> Vec<String> {
     lines.extend((world.corrupt_members > 0).then(|| "a corrupt member".to_owned()));
     lines.extend((world.wiped_members > 0).then(|| "a wiped member".to_owned()));
     lines.extend((world.machine_faults > 0).then(|| "faults of disks and memory".to_owned()));
+    lines.extend((world.sick_members > 0).then(|| "a sick member".to_owned()));
     // The schedule names members by their positions. The timeline has these faults with the members that they hit.
     let scheduled = world.schedule.len() as u64;
     lines.extend((scheduled > 0).then(|| counted(scheduled, "scheduled fault")));

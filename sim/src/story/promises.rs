@@ -27,6 +27,7 @@ const PROMISES: &[(&str, &str)] = &[
     ("fairness", "Expiring leases and slow watchers do not make other clients wait."),
     ("values", "Values stay within their memory budget, damaged ones are repaired, and no file leaks."),
     ("network", "The leader stays and requests succeed on distant, narrow and one-way links, and when all disks stall."),
+    ("sick-member", "A member that can know that it is sick costs etcd's Go client no call and no event."),
     ("drop-out", "The trouble of one member's disks or memory stays with that member, and is reported with its cause."),
     ("hung-disk", "A leader whose disk hangs hands over, and no client waits for that disk."),
     ("invariant", "The assumptions of the core and of consensus hold. Nothing panics."),

@@ -222,10 +222,11 @@ fn layout_of_forwarded_requests() {
                 member: 4,
                 bytes: 6,
             }),
+            broken_disk: Some(7),
         },
     };
     assert_eq!(
         hex(&Forwarded::Outlook { term: 5, outlook }),
-        "0c0501020300010406"
+        "0c05010203000104060107"
     );
 }

@@ -25,13 +25,15 @@ const EVIDENCE_TIMEOUTS: u32 = 3;
 /// A member lags if it lacks committed entries and has applied none for so many election timeouts.
 const LAG_TIMEOUTS: u32 = 2;
 
-/// The part of a [`Condition`] that depends on time and on the peers.
+/// The part of a [`Condition`] that depends on time, on the peers and on the operator.
 #[derive(Default)]
 pub(crate) struct Availability {
     pub(crate) has_caught_up: bool,
-    pub(crate) is_cut_off: bool,
-    pub(crate) is_lagging: bool,
-    pub(crate) clients: ClientPolicy,
+    pub(crate) is_draining: bool,
+    pub(crate) is_stopping: bool,
+    is_cut_off: bool,
+    is_lagging: bool,
+    clients: ClientPolicy,
     progress: Progress,
     leaderless_since: Option<Duration>,
     /// `None` while this member is healthy.
@@ -41,6 +43,7 @@ pub(crate) struct Availability {
 /// How this member keeps up with the commit index of its leader, in rounds as in section 4.2.1 of the Raft thesis.
 #[derive(Default)]
 struct Progress {
+    leader_term: u64,
     leader_commit: u64,
     applied: u64,
     applied_at: Duration,
@@ -48,6 +51,8 @@ struct Progress {
     round: Option<Round>,
     /// Whether the last round took less than an election timeout.
     was_quick: bool,
+    /// Whether it took a request timeout, and was followed by another at once.
+    was_too_slow: bool,
 }
 
 /// The commit index that was known when a round began.
@@ -78,8 +83,12 @@ struct Evidence {
 
 impl Availability {
     /// Records the commit index in an append, whether or not this member takes that.
-    pub(crate) fn handle_leader_commit(&mut self, index: u64) {
-        self.progress.leader_commit = index;
+    pub(crate) fn handle_leader_commit(&mut self, term: u64, index: u64) {
+        let progress = &mut self.progress;
+        // Heartbeats overtake the appends that wait on a narrow link.
+        if term != progress.leader_term || index > progress.leader_commit {
+            (progress.leader_term, progress.leader_commit) = (term, index);
+        }
     }
 
     /// Records a peer's answer to the question that was asked at `asked_at`, unless that is too long ago to be evidence.
@@ -104,8 +113,8 @@ impl Availability {
         }
     }
 
-    /// Asks the peers if that is due, and brings the public fields up to date. `condition` has the findings of the other protocols.
-    pub(crate) fn poll(&mut self, cx: &mut Context, mut condition: Condition) {
+    /// Asks the peers if that is due. `condition` has the findings of the other protocols, and is returned with those of this one.
+    pub(crate) fn poll(&mut self, cx: &mut Context, mut condition: Condition) -> Condition {
         self.progress.update(cx);
         let is_leaderless = cx.leader().is_none();
         self.leaderless_since = is_leaderless.then(|| self.leaderless_since.unwrap_or(cx.now));
@@ -119,7 +128,7 @@ impl Availability {
         let stays_closed = condition.is_closed() && !self.progress.is_current();
         if is_well && !stays_closed || cx.published.members.len() < 2 {
             (self.inquiry, self.clients) = (None, ClientPolicy::Serve);
-            return;
+            return self.complete(condition);
         }
         let inquiry = self.inquiry.get_or_insert_with(|| Inquiry::new(cx, reason));
         if inquiry.next_at <= cx.now {
@@ -129,6 +138,22 @@ impl Availability {
             condition.is_cut_off = self.is_cut_off;
         }
         self.clients = inquiry.policy(cx, condition, self.progress.applied_at);
+        self.complete(condition)
+    }
+
+    /// Adds the findings of this protocol to those of the others.
+    pub(crate) fn complete(&self, condition: Condition) -> Condition {
+        Condition {
+            is_catching_up: !self.has_caught_up,
+            is_cut_off: self.is_cut_off,
+            is_lagging: self.is_lagging,
+            is_draining: self.is_draining || self.is_stopping,
+            clients: match condition.has_yielded {
+                true => ClientPolicy::Close,
+                false => self.clients,
+            },
+            ..condition
+        }
     }
 
     /// When the peers are asked next, or this member begins to lag.
@@ -147,6 +172,7 @@ impl Progress {
         let has_all = self.applied >= self.leader_commit || cx.is_leader();
         if let Some(round) = self.round.take_if(|it| has_all || self.applied >= it.index) {
             self.was_quick = cx.now - round.began < cx.config.election_timeout;
+            self.was_too_slow = !has_all && cx.now - round.began >= cx.config.request_timeout;
         }
         if !has_all {
             let (index, began) = (self.leader_commit, cx.now);
@@ -158,9 +184,13 @@ impl Progress {
         self.round.is_none() || self.was_quick
     }
 
+    /// This does not depend on a leader, because a congested link makes a member lose and find that in turns.
     fn lags_at(&self, cx: &Context) -> Option<Duration> {
-        let round = self.round.filter(|_| cx.leader().is_some())?;
-        Some(round.began.max(self.applied_at) + cx.config.election_timeout * LAG_TIMEOUTS)
+        let began = self.round?.began;
+        let is_stuck_at = began.max(self.applied_at) + cx.config.election_timeout * LAG_TIMEOUTS;
+        // A member that is slow is still of use to a client that has no other, until its requests time out.
+        let patience = cx.config.request_timeout * u32::from(!self.was_too_slow);
+        Some(is_stuck_at.min(began + patience))
     }
 }
 

@@ -6,7 +6,7 @@
 //!
 //! `docs/internals/drop-out.md` has the rules.
 
-mod handlers;
+mod notices;
 pub(crate) mod quorum;
 
 use std::time::Duration;
@@ -16,7 +16,7 @@ use crate::member::context::Context;
 use crate::member::storage::checkpoints::Checkpoints;
 use crate::raft::message::Outlook;
 use crate::raft::snapshot_send::Chunk;
-use crate::state::disk_quota::{DiskRoom, NO_PUTS_QUOTA_BYTES};
+use crate::state::disk_quota::DiskRoom;
 use crate::state::quota::{Limit, Limits, Usage};
 
 /// A leader hands over at most once in so many election timeouts if its successor may be no better.
@@ -65,6 +65,11 @@ impl DropOut {
         self.trouble
     }
 
+    /// Whether this member has trouble, or apply waits for its disk.
+    pub(crate) fn is_degraded(&self, cx: &Context) -> bool {
+        self.trouble.is_some() || self.is_apply_stalled(cx)
+    }
+
     /// Whether a restart would forget this member's votes and acknowledgements.
     pub(crate) fn has_lost_files(&self) -> bool {
         matches!(self.fault, Some(Trouble::Missing(_)))
@@ -111,8 +116,8 @@ impl DropOut {
         self.room_before_snapshot = self.room().zip(Some(cx.now));
     }
 
-    /// Finds the trouble, and drops out or returns. Returns the disk quota that this member should publish.
-    fn poll(&mut self, cx: &Context, checkpoints: &Checkpoints, is_leader: bool) -> u64 {
+    /// Finds the trouble, and drops out or returns. Returns whether a disk is broken: further entries make its fault worse.
+    fn poll(&mut self, cx: &Context, checkpoints: &Checkpoints, is_leader: bool) -> bool {
         let wait = cx.state_machine.borrow().disk_wait();
         let same = self.wait.filter(|it| Some(it.0) == wait);
         self.wait = same.or(wait.zip(Some(cx.now)));
@@ -144,10 +149,7 @@ impl DropOut {
                 let gains = is_fault_pressing || self.gains_by_leaving(cx, it.limits);
                 it.has_quorum && gains || self.is_out_of_reach(cx, it.usage)
             });
-        match is_fault_pressing {
-            true => NO_PUTS_QUOTA_BYTES,
-            false => self.room().map_or(0, |it| it.quota_bytes),
-        }
+        is_fault_pressing
     }
 
     /// The room that is lacking for this member's store, or for that of the leader.
@@ -182,7 +184,7 @@ impl DropOut {
         match (self.trouble, self.room().filter(|it| it.quota_bytes > 0)) {
             (Some(Trouble::Full(Disk::Data)), Some(room)) => {
                 let half_reserve = room.capacity_bytes.saturating_sub(room.reserve_bytes / 2);
-                allows_more(limits.backend, half_reserve.max(room.quota_bytes))
+                allows_more(limits.on_disk(), half_reserve.max(room.quota_bytes))
             }
             (Some(Trouble::MemoryFull), _) => {
                 let quota = cx.config.memory().quota_bytes;

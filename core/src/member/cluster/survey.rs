@@ -7,7 +7,7 @@
 //!
 //! A member that yields leaves raft and refuses all clients, but it keeps asking and answering.
 
-mod handlers;
+mod actions;
 mod refusals;
 mod standing;
 

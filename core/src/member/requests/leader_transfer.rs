@@ -9,6 +9,7 @@ use std::cmp::Reverse;
 use std::time::Duration;
 
 use self::offers::Offers;
+use crate::api::condition::Condition;
 use crate::api::error::{RequestError, TransferError};
 use crate::api::response::ClientResponse;
 use crate::member::Member;
@@ -55,7 +56,6 @@ impl LeaderTransfer {
 
     /// Prepares for shutdown: if this member is the leader, it transfers leadership to the most up-to-date voter.
     pub(crate) fn handle_step_down(&mut self, cx: &mut Context, token: u64) {
-        self.offers.is_stopping = true;
         match most_up_to_date(cx).filter(|_| cx.is_leader()) {
             Some(to) => self.handle_transfer(cx, token, to),
             None => respond(cx, token, Ok(())),
@@ -182,7 +182,7 @@ fn respond(cx: &mut Context, token: u64, result: Result<(), RequestError>) {
 
 impl Member {
     /// A leader gives up leadership without a request if it is corrupt, if it lacks a value, or if its log is stalled.
-    pub(in crate::member) fn poll_leader_transfer(&mut self) -> bool {
+    pub(in crate::member) fn poll_leader_transfer(&mut self, condition: Condition) -> bool {
         self.offer_leadership();
         if self.cx.is_leader()
             && self.storage.wal_stall.should_hand_over(self.cx.now)
@@ -191,12 +191,7 @@ impl Member {
             self.storage.wal_stall.handle_handover(self.cx.now);
             return true;
         }
-        self.has_damaged_state() && self.requests.leader_transfer.resign(&self.cx)
+        condition.has_damaged_state() && self.requests.leader_transfer.resign(&self.cx)
             || self.requests.leader_transfer.poll(&mut self.cx)
-    }
-
-    /// Whether this member is corrupt or lacks a value. It then resigns, so it must not accept an offer either.
-    fn has_damaged_state(&self) -> bool {
-        self.cluster.corruption_check.is_corrupt() || self.storage.value_repair.is_stuck(&self.cx)
     }
 }

@@ -182,6 +182,9 @@ pub struct MemberAttributes {
     /// The size of the store for which the member's disks have room, in bytes. It is 0 if they could not fill up soon.
     #[prost(uint64, tag = "9")]
     pub disk_quota_bytes: u64,
+    /// Whether a disk of the member has a fault that further entries make worse.
+    #[prost(bool, tag = "10")]
+    pub has_broken_disk: bool,
 }
 
 /// Why a command could not be decoded.

@@ -1,4 +1,4 @@
-//! The condition of a member: whether it may serve, vote and take entries, and why not.
+//! The condition of a member: whether it may serve, vote, lead and take entries, and why not.
 //!
 //! The member's protocols report what they find, and the member combines that in each step. Admission, watches, the probes
 //! and the status only read the result.
@@ -33,8 +33,14 @@ pub struct Condition {
     pub is_catching_up: bool,
     /// It has no leader, and an election is not the reason.
     pub is_cut_off: bool,
-    /// It has a leader and lacks committed entries, but has applied none for two election timeouts.
+    /// It knows that it lacks committed entries, and has applied none for two election timeouts, or is a request timeout behind.
     pub is_lagging: bool,
+    /// A quorum cannot count on it: it has [trouble](super::trouble::Trouble), or waits for a disk. It may still serve.
+    pub is_degraded: bool,
+    /// Apply waits for a damaged value that no peer has supplied.
+    pub lacks_value: bool,
+    /// An operator moves its clients away, or it is about to stop.
+    pub is_draining: bool,
     /// What it does with its clients because of all this.
     pub clients: ClientPolicy,
 }
@@ -121,9 +127,30 @@ impl Condition {
         self.clients == ClientPolicy::Close
     }
 
+    /// Whether it sends those clients on that are known to try their next endpoint.
+    pub fn passes_calls_on(&self) -> bool {
+        self.clients != ClientPolicy::Serve
+    }
+
+    /// The same for requests to the lessor. They need neither this member's disk nor its state, but only a good link
+    /// to a leader, which a member that lags may not have.
+    pub fn passes_renewals_on(&self, has_leader: bool) -> bool {
+        self.passes_calls_on() && (!has_leader || self.reason() == Some(Reason::Lagging))
+    }
+
     /// Whether it votes and campaigns. One that has merely dropped out must, because it may have the longest log.
     pub fn may_vote(&self) -> bool {
         !self.has_yielded && !self.has_lost_files
+    }
+
+    /// Whether it accepts the leadership when that is offered. It still campaigns, because any leader is better than none.
+    pub fn may_lead(&self) -> bool {
+        !self.is_draining && !self.is_degraded && !self.has_damaged_state()
+    }
+
+    /// Whether it is corrupt or lacks a value. Such a leader resigns, whatever the condition of the others.
+    pub fn has_damaged_state(&self) -> bool {
+        self.is_corrupt() || self.lacks_value
     }
 
     /// Whether a leader should send it entries.
@@ -176,7 +203,7 @@ impl fmt::Display for Reason {
             Self::Stalled => "waits for its disk",
             Self::CatchingUp => "is catching up",
             Self::CutOff => "is cut off",
-            Self::Lagging => "applies no entries",
+            Self::Lagging => "does not keep up with its leader",
         })
     }
 }

@@ -3,9 +3,6 @@
 //! A failed write of the WAL stops a member. So it must drop out, or the cluster must refuse puts, while there is still room for the deletes, the
 //! compaction and the garbage collection that free the disk.
 
-/// The disk quota of a member that cannot write checkpoints. If a quorum needs that member, this stops the puts.
-pub const NO_PUTS_QUOTA_BYTES: u64 = 1;
-
 /// The size of a file system.
 #[derive(Clone, Copy, Debug)]
 pub struct DiskSpace {

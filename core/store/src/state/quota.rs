@@ -3,6 +3,7 @@
 //! There are two limits. The backend quota limits the size of the records, and the memory quota limits the memory that
 //! the state needs. Each member publishes its own quotas. The smallest `--quota-backend-bytes` of any voter applies to
 //! all. The quotas that come from disks and memory apply as far as a quorum needs them: a member with less drops out.
+//! So does a member with a broken disk. If a quorum needs that one, nothing may be added to the store.
 //!
 //! The decision is made at apply. [`Space::check`] reads only replicated state, so all members
 //! reject the same entries, and raise and clear the NOSPACE alarm at the same indexes. Admission runs the same check on
@@ -44,7 +45,7 @@ const SETTINGS_MEMORY_DIVISOR: u64 = 13;
 pub struct Limit {
     /// The member id.
     pub member: u64,
-    /// The quota in bytes. Never 0.
+    /// The quota in bytes. It is 0 only in the result of [`Limits::on_disk`].
     pub bytes: u64,
 }
 
@@ -55,6 +56,8 @@ pub struct Limits {
     pub backend: Option<Limit>,
     /// The limit on [`Usage::memory_bytes`].
     pub memory: Option<Limit>,
+    /// The id of a member with a broken disk, if the other voters are no quorum.
+    pub broken_disk: Option<u64>,
 }
 
 impl Limits {
@@ -64,11 +67,20 @@ impl Limits {
         present.retain(|it| !absent.contains(&it.member_id));
         let quorum = majority(present.len() + absent.len());
         let configured = reached_by(voters.len(), voters, |it| it.backend_quota_bytes);
-        let disk = reached_by(quorum, &present, |it| it.disk_quota_bytes);
+        let (broken, sound): (Vec<_>, Vec<_>) = present.iter().partition(|it| it.has_broken_disk);
+        let disk = reached_by(quorum, &sound, |it| it.disk_quota_bytes);
+        let spared = present.len().saturating_sub(quorum);
         Self {
             backend: configured.into_iter().chain(disk).min_by_key(|it| it.bytes),
             memory: reached_by(quorum, &present, |it| it.memory_quota_bytes),
+            broken_disk: broken.get(spared).map(|it| it.member_id),
         }
+    }
+
+    /// What decides whether a write fits on the disks: the backend quota, unless a quorum needs a disk that takes nothing.
+    pub fn on_disk(self) -> Option<Limit> {
+        let broken = self.broken_disk.map(|member| Limit { member, bytes: 0 });
+        broken.or(self.backend)
     }
 }
 
@@ -110,7 +122,7 @@ impl Usage {
     /// Whether any limit is at least 90% used. Only then does a NOSPACE alarm that a write has raised block other writes.
     pub fn is_nearly_full(self, limits: Limits) -> bool {
         let measures = [
-            (self.bytes, limits.backend),
+            (self.bytes, limits.on_disk()),
             (self.memory_bytes, limits.memory),
         ];
         measures
@@ -248,7 +260,7 @@ impl Space<'_> {
         if !is_of_store || self.nospace_alarms().next().is_some() {
             return None;
         }
-        let backend = self.limits.backend.map_or(u64::MAX, |it| it.bytes);
+        let backend = self.limits.on_disk().map_or(u64::MAX, |it| it.bytes);
         let full = self.usage.bytes.min(backend);
         let refused_bytes = charge::of(command.request(), self.view);
         Some(Alarm {
@@ -285,7 +297,7 @@ impl Space<'_> {
     fn measures(&self) -> [(u64, Option<Limit>, SpaceError); 2] {
         let (usage, limits) = (self.usage, self.limits);
         [
-            (usage.bytes, limits.backend, SpaceError::Backend),
+            (usage.bytes, limits.on_disk(), SpaceError::Backend),
             (usage.memory_bytes, limits.memory, SpaceError::Memory),
         ]
     }

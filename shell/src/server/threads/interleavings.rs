@@ -103,7 +103,7 @@ impl Threads {
         let member = MemberThread {
             membership_log: Default::default(),
             conflicts: Default::default(),
-            condition_changes: Arc::default(),
+            condition: Default::default(),
             data_dir: dir.to_owned(),
             settings: settings(),
             recovered: Recovered::default(),

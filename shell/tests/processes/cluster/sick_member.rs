@@ -337,6 +337,30 @@ async fn a_client_with_one_endpoint_and_a_password_keeps_its_watch_across_a_shor
     watch.prints("key-during").await;
 }
 
+/// etcd's Go client 3.7.5 logs in before it resumes a watch, and gives the watch up if that fails.
+#[tokio::test]
+#[ignore = "needs etcdctl"]
+async fn a_client_with_a_password_goes_on_waiting_for_a_lock_while_it_reaches_no_quorum() {
+    let (cluster, links, _disk) = linked(&[]).await;
+    let root = JsonClient::new(&cluster.members[0].client_url())
+        .enable_auth()
+        .await;
+    root.ok("Put", json_client::key("lock/holder")).await;
+    let waiter = follow(&cluster, "--user root:secret-root lock --ttl 600 lock");
+    let all = json!({"key": json_client::bytes("lock/"), "range_end": json_client::bytes("lock0")});
+    while root.ok("Range", all.clone()).await["count"] != "2" {
+        sleep(Duration::from_millis(100)).await;
+    }
+    sleep(Duration::from_secs(2)).await;
+    cut(&links, &[0, 1]);
+    // The watch would be ended after a request timeout, and the login be tried for 22 seconds.
+    sleep(Duration::from_secs(36)).await;
+    links.heal();
+    root.ok("DeleteRange", json_client::key("lock/holder"))
+        .await;
+    waiter.prints("lock/").await;
+}
+
 #[tokio::test]
 #[ignore = "needs etcdctl"]
 async fn a_client_with_one_endpoint_waits_out_a_short_cut_with_a_watch_and_a_single_renewal() {
@@ -422,9 +446,12 @@ async fn a_member_that_wakes_from_a_pause_does_not_execute_a_cancelled_write() {
     client.start(&call("before"));
     client.run_until(|it| it.open_calls() == 0);
     server.signal(libc::SIGSTOP);
-    client.start_and_cancel(&call("cancelled"));
+    // They are more than a connection usually reads in one turn.
+    (0..300).for_each(|_| client.start(&call("cancelled")));
+    (0..300).for_each(|_| client.cancel_newest());
     client.start(&call("after"));
     client.write().unwrap();
+    sleep(Duration::from_secs(1)).await;
     server.signal(libc::SIGCONT);
     client.run_until(|it| it.open_calls() == 0);
     assert!(get(&server, "after", false).await.unwrap().is_some());

@@ -181,7 +181,11 @@ impl RawClient {
     /// Queues a call and its reset, so that they are sent together.
     pub fn start_and_cancel(&mut self, call: &RawCall) {
         self.start(call);
-        let (stream, _) = self.open.pop_last().expect("it was just started");
+        self.cancel_newest();
+    }
+
+    pub fn cancel_newest(&mut self) {
+        let (stream, _) = self.open.pop_last().expect("an open call");
         self.frame(RST_STREAM, 0, stream, &[0, 0, 0, 8]);
     }
 

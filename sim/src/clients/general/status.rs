@@ -154,8 +154,9 @@ fn check_space(published: &Published, model: &Model) -> Result<(), String> {
     )?;
     let is_near =
         |used, limit: Option<quota::Limit>| limit.is_some_and(|it| is_nearly_full(used, it.bytes));
-    let is_full =
-        is_near(usage.bytes, limits.backend) || is_near(usage.memory_bytes, limits.memory);
+    let is_full = limits.broken_disk.is_some()
+        || is_near(usage.bytes, limits.backend)
+        || is_near(usage.memory_bytes, limits.memory);
     same("is_nearly_full", &usage.is_nearly_full(limits), &is_full)?;
     let by_memory = limits.memory.map(|it| {
         // The rest of the memory holds as many bytes for each of its own as the part in use, and at first 64.

@@ -48,7 +48,7 @@ pub(crate) async fn succeed(cluster: &Rc<Cluster>) -> Result<(), Failure> {
     agreement(cluster).await.map(drop)
 }
 
-async fn supervise(cluster: Rc<Cluster>) {
+pub(super) async fn supervise(cluster: Rc<Cluster>) {
     loop {
         members(&cluster)
             .into_iter()
@@ -250,7 +250,7 @@ async fn succeeds(
 }
 
 /// A write of this size that needs no space in the store.
-fn write(bytes: u64) -> ClientRequest {
+pub(super) fn write(bytes: u64) -> ClientRequest {
     proposal(&Op::Delete {
         key: vec![b'n'; bytes as usize],
         end: Vec::new(),

@@ -65,7 +65,7 @@ impl Absences {
         };
         let voters = data.membership.membership().voter_ids();
         let member_ids = Vec::from_iter(voters.filter(is_absent));
-        let bytes = |it: Limits| [it.backend, it.memory].map(|it| it.map(|it| it.bytes));
+        let bytes = |it: Limits| [it.on_disk(), it.memory].map(|it| it.map(|it| it.bytes));
         self.is_proposed = member_ids != *recorded
             && (recorded.iter().any(|id| !member_ids.contains(id))
                 || bytes(state.limits_without(&member_ids)) != bytes(state.limits()));

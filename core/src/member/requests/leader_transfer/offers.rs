@@ -22,11 +22,9 @@ const PAUSE_MAX: u32 = 256;
 /// A pause is forgotten if no transfer follows for this long after its end.
 const FORGET_AFTER: u32 = 10;
 
-/// What decides whether this member makes an offer, and whether it accepts one.
+/// What decides whether this member makes an offer.
 #[derive(Default)]
 pub(crate) struct Offers {
-    pub(crate) is_draining: bool,
-    pub(super) is_stopping: bool,
     offered_at: Duration,
     /// By the id of a recent successor.
     pauses: BTreeMap<u64, Pause>,
@@ -70,12 +68,10 @@ impl Member {
 
     /// Accepts the offer of the leader of `term`, unless this member should not lead either.
     pub(in crate::member) fn handle_offer(&mut self, leader: u64, term: u64) {
-        let (cx, offers) = (&self.cx, &self.requests.leader_transfer.offers);
-        let is_unwilling = cx.config.avoids_leadership || offers.is_draining || offers.is_stopping;
-        let is_unsound = self.notice().is_some()
-            || self.has_damaged_state()
-            || cx.published.committed > cx.applied() + cx.config.limits.transfer_entries;
-        if !is_unwilling && !is_unsound && (cx.leader(), cx.term()) == (Some(leader), term) {
+        let cx = &self.cx;
+        let is_willing = !cx.config.avoids_leadership && self.condition().may_lead();
+        let is_current = cx.published.committed <= cx.applied() + cx.config.limits.transfer_entries;
+        if is_willing && is_current && (cx.leader(), cx.term()) == (Some(leader), term) {
             self.cx
                 .send(leader, 0, Forwarded::LeadershipAccepted { term });
         }

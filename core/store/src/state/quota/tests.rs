@@ -150,6 +150,25 @@ fn the_smallest_limit_of_any_voter_applies() {
 }
 
 #[test]
+fn a_broken_disk_stops_puts_only_if_a_quorum_needs_it() {
+    let on_disk = |broken: &[u64], absent: &[u64]| {
+        let voters = [1, 2, 3].map(|member_id| MemberAttributes {
+            member_id,
+            backend_quota_bytes: QUOTA,
+            has_broken_disk: broken.contains(&member_id),
+            ..MemberAttributes::default()
+        });
+        let limits = Limits::of(&voters.each_ref(), absent);
+        assert_eq!(limits.backend.map(|it| it.bytes), Some(QUOTA));
+        limits.on_disk().map(|it| it.bytes)
+    };
+    assert_eq!(on_disk(&[2], &[]), Some(QUOTA));
+    assert_eq!(on_disk(&[2], &[2]), Some(QUOTA));
+    assert_eq!(on_disk(&[2], &[3]), Some(0));
+    assert_eq!(on_disk(&[2, 3], &[]), Some(0));
+}
+
+#[test]
 fn nospace_is_raised_by_a_refused_entry_and_ends_with_a_compaction_or_a_higher_quota() {
     let mut state = State::with_quota(QUOTA);
     state.fill("k");

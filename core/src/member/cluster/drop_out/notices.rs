@@ -1,4 +1,4 @@
-//! Passes the member's inputs to [`DropOut`](super::DropOut), and performs what that decides.
+//! What a member in trouble and its leader tell each other, and what each of them then refuses or gives up.
 
 use super::quorum::{evidence_time, has_sound_quorum, notice_of};
 use crate::config::MemoryShares;
@@ -20,15 +20,14 @@ impl Member {
             .set_values(self.cx.config.values);
     }
 
-    /// Brings the trouble up to date, and the disk quota among this member's attributes.
+    /// Brings the trouble up to date, and what this member publishes about its disks.
     pub(in crate::member) fn find_trouble(&mut self) {
         let is_leader = self.cluster.check_quorum.raft_leader_term().is_some();
-        let quota = self
-            .cluster
-            .drop_out
-            .poll(&self.cx, &self.storage.checkpoints, is_leader);
+        let drop_out = &mut self.cluster.drop_out;
+        let has_broken_disk = drop_out.poll(&self.cx, &self.storage.checkpoints, is_leader);
         if let Some(attributes) = &mut self.cx.config.attributes {
-            attributes.disk_quota_bytes = quota;
+            attributes.has_broken_disk = has_broken_disk;
+            attributes.disk_quota_bytes = drop_out.room().map_or(0, |it| it.quota_bytes);
         }
     }
 
@@ -117,13 +116,10 @@ impl Member {
 
     /// What this member has to tell a leader. `None` if a quorum can count on it.
     pub(in crate::member) fn notice(&self) -> Option<Notice> {
-        let (cx, drop_out) = (&self.cx, &self.cluster.drop_out);
-        let is_unsound = drop_out.trouble.is_some()
-            || drop_out.is_apply_stalled(cx)
-            || self.storage.wal_stall.stalled_for(cx.now).is_some();
-        is_unsound.then(|| Notice {
-            takes_entries: self.condition().takes_entries(),
-            wants_snapshot: drop_out.wants_snapshot(cx),
+        let condition = self.condition();
+        condition.is_degraded.then(|| Notice {
+            takes_entries: condition.takes_entries(),
+            wants_snapshot: self.cluster.drop_out.wants_snapshot(&self.cx),
         })
     }
 
