@@ -110,6 +110,11 @@ impl Cluster {
         Ok(())
     }
 
+    /// Gives a member a flag from its next start on.
+    pub(crate) fn add_flag(&mut self, member: usize, flag: &str) {
+        self.members[member].config.add_flag(flag);
+    }
+
     /// Deletes the data of a member, even while it runs.
     pub(crate) fn clear(&self, member: usize) -> io::Result<()> {
         self.members[member].config.clear()

@@ -15,7 +15,7 @@ use crate::workloads::schedule::Until;
 /// A member needs some time to know that it is cut off, so these rows count from five seconds after the cut.
 const AFTER_CUT: Duration = Duration::from_secs(5);
 
-pub(super) const ROWS: [Row; 5] = [
+pub(super) const ROWS: [Row; 6] = [
     ("a follower is cut off", 3, 0, |trial| {
         measure(trial, |it| {
             cut(it, |from, to| [from, to].contains(&it.follower))
@@ -37,6 +37,9 @@ pub(super) const ROWS: [Row; 5] = [
     }),
     ("a follower catches up", 3, 0, |trial| {
         measure(trial, fall_behind)
+    }),
+    ("two members return after a force", 3, 0, |trial| {
+        measure(trial, return_after_force)
     }),
 ];
 
@@ -60,6 +63,20 @@ fn fall_behind(trial: &mut Trial) -> io::Result<()> {
         ..Condition::default()
     });
     trial.cluster.restart(follower)
+}
+
+/// Forces a new cluster on one member, and then starts the two that it has left behind. They yield, or exit.
+fn return_after_force(trial: &mut Trial) -> io::Result<()> {
+    let (cluster, forced) = (&mut trial.cluster, trial.leader);
+    (0..3).try_for_each(|member| cluster.kill(member))?;
+    cluster.add_flag(forced, "--force-new-cluster");
+    cluster.restart(forced)?;
+    cluster.leader()?;
+    let mut others = (0..3).filter(|member| *member != forced);
+    others.try_for_each(|member| cluster.restart(member))?;
+    // The API server has lost all its connections, and backs off before it opens new ones.
+    thread::sleep(2 * AFTER_CUT);
+    Ok(())
 }
 
 fn measure(trial: &mut Trial, fault: fn(&mut Trial) -> io::Result<()>) -> io::Result<()> {
