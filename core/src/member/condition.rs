@@ -16,7 +16,7 @@ impl Member {
             has_lost_files: cluster.drop_out.has_lost_files(),
             wal: self.storage.wal_stall.health(self.cx.now),
             is_degraded: cluster.drop_out.is_degraded(&self.cx)
-                || self.storage.wal_stall.stalled_for(self.cx.now).is_some(),
+                || self.storage.wal_stall.is_stalled(self.cx.now),
             lacks_value: self.storage.value_repair.is_stuck(&self.cx),
             ..Condition::default()
         })

@@ -55,7 +55,7 @@ pub struct State {
     auth: Arc<AuthStore>,
     cluster: ClusterState,
     quotas: Arc<Quotas>,
-    members: BTreeMap<u64, MemberAttributes>,
+    members: Arc<BTreeMap<u64, MemberAttributes>>,
     /// The members without a vote in the applied membership.
     non_voters: BTreeSet<u64>,
     /// It follows from `members` and `non_voters`.
@@ -92,7 +92,7 @@ pub struct StateView {
     /// The prefix quotas and the per-user rate limits, both sorted.
     pub quotas: Arc<Quotas>,
     /// The published attributes of the members, by member id.
-    pub members: BTreeMap<u64, MemberAttributes>,
+    pub members: Arc<BTreeMap<u64, MemberAttributes>>,
     /// The ids of all removed members.
     pub removed: Arc<BTreeSet<u64>>,
     /// The checksum of the effects of all entries so far.
@@ -131,7 +131,7 @@ impl State {
             auth: Arc::default(),
             cluster: ClusterState::default(),
             quotas: Arc::default(),
-            members: BTreeMap::new(),
+            members: Arc::default(),
             non_voters: BTreeSet::new(),
             limits: Limits::default(),
             removed: Arc::default(),
@@ -162,7 +162,7 @@ impl State {
             auth: Arc::new(rest.auth),
             cluster: rest.cluster,
             quotas: Arc::new(quotas),
-            members: members.collect(),
+            members: Arc::new(members.collect()),
             removed: Arc::new(rest.removed.into_iter().collect()),
             digest: rest.digest,
             applied,
@@ -181,7 +181,7 @@ impl State {
             auth: Arc::clone(&view.auth),
             cluster: view.cluster.clone(),
             quotas: Arc::clone(&view.quotas),
-            members: view.members.clone(),
+            members: Arc::clone(&view.members),
             removed: Arc::clone(&view.removed),
             digest: view.digest,
             applied: Some(applied),
@@ -355,9 +355,8 @@ impl State {
             self.cluster.history_id = attributes.directory_id;
         }
         let list = attributes.member_list.clone();
-        let before = self
-            .members
-            .insert(attributes.member_id, attributes.clone());
+        let before =
+            Arc::make_mut(&mut self.members).insert(attributes.member_id, attributes.clone());
         let is_changed = before.is_none_or(|it| it.member_list != list);
         self.cluster
             .update_desired_list(list, is_changed, &self.members, &self.non_voters);
@@ -371,7 +370,7 @@ impl State {
         self.cluster.history_id = history.id;
         self.cluster.add_fork(Fork::clone(&history.fork));
         if history.fork.is_force() {
-            for attributes in self.members.values_mut() {
+            for attributes in Arc::make_mut(&mut self.members).values_mut() {
                 attributes.directory_id = 0;
             }
         }
@@ -420,7 +419,7 @@ impl State {
     pub fn remove_members(&mut self, index: u64, ids: &[u64]) {
         self.skip(index);
         for id in ids {
-            self.members.remove(id);
+            Arc::make_mut(&mut self.members).remove(id);
             self.digest.add_removed_member(*id);
         }
         if !ids.is_empty() {
@@ -505,7 +504,7 @@ impl State {
             auth: Arc::clone(&self.auth),
             cluster: self.cluster.clone(),
             quotas: Arc::clone(&self.quotas),
-            members: self.members.clone(),
+            members: Arc::clone(&self.members),
             removed: Arc::clone(&self.removed),
             digest: self.digest,
         }
@@ -557,7 +556,7 @@ impl State {
                 "the remaining time is not above the TTL: {id:x}"
             );
         }
-        for (id, attributes) in &self.members {
+        for (id, attributes) in self.members.iter() {
             assert_eq!(*id, attributes.member_id, "members are stored by their id");
             assert!(
                 !self.removed.contains(id),

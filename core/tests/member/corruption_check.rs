@@ -276,7 +276,11 @@ fn auth_quotas_alarms_and_attributes_are_compared() {
         },
         |it| it.cluster.alarms.push(Default::default()),
         |it| it.cluster.history_id = 9,
-        |it| it.members.values_mut().for_each(|it| it.name.push('x')),
+        |it| {
+            Arc::make_mut(&mut it.members)
+                .values_mut()
+                .for_each(|it| it.name.push('x'))
+        },
     ];
     for (number, change) in changes.into_iter().enumerate() {
         let (mut cluster, leader) = Cluster::with_attributes();

@@ -29,6 +29,8 @@ const PAUSE_WAIT_TIMEOUTS: u32 = 2;
 pub(crate) struct WalStall {
     election_timeout: Duration,
     request_timeout: Duration,
+    /// Half an election timeout.
+    step: Duration,
     /// Oldest first.
     writes: VecDeque<UnsyncedWrite>,
     /// The number of writes at the front whose entries are committed.
@@ -52,6 +54,7 @@ impl WalStall {
         Self {
             election_timeout: config.election_timeout,
             request_timeout: config.request_timeout,
+            step: config.election_timeout / 2,
             writes: VecDeque::new(),
             committed_writes: 0,
             vote: None,
@@ -105,12 +108,21 @@ impl WalStall {
         }
     }
 
+    /// Whether a write has waited for half an election timeout.
+    pub(crate) fn is_stalled(&self, now: Duration) -> bool {
+        self.writes
+            .front()
+            .is_some_and(|it| now - it.began >= self.step)
+    }
+
     /// How long the WAL has been stalled, rounded down to a multiple of half an election timeout. `None` if it is not
     /// stalled.
     pub(crate) fn stalled_for(&self, now: Duration) -> Option<Duration> {
-        let (waited, step) = (self.waited(now), self.step());
-        let steps = || u32::try_from(waited.as_nanos() / step.as_nanos()).unwrap_or(u32::MAX);
-        (waited >= step).then(|| step.saturating_mul(steps()))
+        self.is_stalled(now).then(|| {
+            let steps = self.waited(now).as_nanos() / self.step.as_nanos();
+            self.step
+                .saturating_mul(u32::try_from(steps).unwrap_or(u32::MAX))
+        })
     }
 
     /// Whether raft waits for a vote to be synced.
@@ -121,7 +133,7 @@ impl WalStall {
     /// Whether the WAL is stalled while raft waits for a vote to be synced. Raft's view of the leader is then out of
     /// date.
     pub(crate) fn blocks_raft(&self, now: Duration) -> bool {
-        self.vote.is_some() && self.waited(now) >= self.step()
+        self.vote.is_some() && self.is_stalled(now)
     }
 
     /// Whether a write has waited for an election timeout. By then no leader sends this member new entries.
@@ -137,12 +149,11 @@ impl WalStall {
 
     /// The worst that can be said of the WAL.
     pub(crate) fn health(&self, now: Duration) -> WalHealth {
-        match self.stalled_for(now) {
-            None => WalHealth::Sound,
-            Some(_) if self.is_hung(now) => WalHealth::Hung,
-            Some(_) if self.blocks_raft(now) => WalHealth::Blocked,
-            Some(time) if time > self.step() => WalHealth::Stalled,
-            Some(_) => WalHealth::Sound,
+        match self.is_stalled(now) {
+            true if self.is_hung(now) => WalHealth::Hung,
+            true if self.blocks_raft(now) => WalHealth::Blocked,
+            true if self.waited(now) >= 2 * self.step => WalHealth::Stalled,
+            _ => WalHealth::Sound,
         }
     }
 
@@ -154,7 +165,7 @@ impl WalStall {
         let pause = self.election_timeout * PAUSE_TIMEOUTS;
         let least = match self.handed_over_at.is_some_and(|at| now < at + pause) {
             true => self.election_timeout * PAUSE_WAIT_TIMEOUTS,
-            false => self.step(),
+            false => self.step,
         };
         // Every write counts, because shared storage may have stalled for the others a moment later.
         let mut others = self
@@ -181,7 +192,7 @@ impl WalStall {
     /// When the result of [`WalStall::stalled_for`] or of [`WalStall::health`] next changes.
     pub(crate) fn deadline(&self, now: Duration) -> Option<Duration> {
         let began = self.writes.front()?.began;
-        let next = self.stalled_for(now).unwrap_or_default() + self.step();
+        let next = self.stalled_for(now).unwrap_or_default() + self.step;
         Some(
             began
                 + if self.is_hung(now) {
@@ -197,10 +208,6 @@ impl WalStall {
         self.writes
             .front()
             .map_or(Duration::ZERO, |it| now - it.began)
-    }
-
-    fn step(&self) -> Duration {
-        self.election_timeout / 2
     }
 }
 

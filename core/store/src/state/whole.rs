@@ -91,7 +91,7 @@ impl State {
             auth: Arc::clone(auth),
             cluster: cluster.clone(),
             quotas: Arc::clone(quotas),
-            members: members.clone(),
+            members: BTreeMap::clone(members),
             non_voters: non_voters.clone(),
             removed: Arc::clone(removed),
             limits: *limits,
