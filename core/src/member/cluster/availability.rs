@@ -187,10 +187,12 @@ impl Progress {
     /// This does not depend on a leader, because a congested link makes a member lose and find that in turns.
     fn lags_at(&self, cx: &Context) -> Option<Duration> {
         let began = self.round?.began;
-        let is_stuck_at = began.max(self.applied_at) + cx.config.election_timeout * LAG_TIMEOUTS;
+        if self.was_too_slow {
+            return Some(began);
+        }
+        let stuck_at = began.max(self.applied_at) + cx.config.election_timeout * LAG_TIMEOUTS;
         // A member that is slow is still of use to a client that has no other, until its requests time out.
-        let patience = cx.config.request_timeout * u32::from(!self.was_too_slow);
-        Some(is_stuck_at.min(began + patience))
+        Some(stuck_at.min(began + cx.config.request_timeout))
     }
 }
 

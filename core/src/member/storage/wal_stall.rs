@@ -152,7 +152,7 @@ impl WalStall {
         match self.is_stalled(now) {
             true if self.is_hung(now) => WalHealth::Hung,
             true if self.blocks_raft(now) => WalHealth::Blocked,
-            true if self.waited(now) >= 2 * self.step => WalHealth::Stalled,
+            true if self.stops_replication(now) => WalHealth::Stalled,
             _ => WalHealth::Sound,
         }
     }
