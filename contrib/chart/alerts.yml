@@ -82,6 +82,11 @@ groups:
         for: 0m
         labels: {severity: critical}
         annotations: {summary: "{{ $labels.instance }} waits for a disk that hangs. See docs/operating/slow-disks.md."}
+      - alert: MetaStoreSplitBrain
+        expr: metastore_split_brain == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations: {summary: "{{ $labels.instance }} sees a second cluster, is fenced, or lacks a majority of its list. See docs/operating/split-brain.md."}
       - alert: MetaStoreMemberInTrouble
         expr: metastore_has_trouble == 1
         for: 0m

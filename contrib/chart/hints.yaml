@@ -1,5 +1,6 @@
 # The members' messages speak of flags and directories. They add these sentences to each message that has the phrase.
---force-new-cluster: With the Helm chart, set recovery.forceNewClusterFrom to the number of that pod, and later to -1.
+metastore force-new-cluster: With the Helm chart, set recovery.forceNewClusterFrom to the number of that pod, and later to -1.
+metastore unfence: With the Helm chart, run it with kubectl exec on /data/metastore, and then delete the pod.
 --bootstrap-despite-backups: With the Helm chart, set recovery.restore or recovery.bootstrapDespiteBackups.
 --backup-url: With the Helm chart, backup.url and backup.secretName say where the backups are.
 --initial-cluster: With the Helm chart, the list follows the value replicas, and can take two minutes to reach a pod.

@@ -7,14 +7,12 @@
 //! | module | what it holds |
 //! |---|---|
 //! | [`peers`] | the messages of a connection between members, as bytes |
-//! | [`survey`] | which cluster a process bootstraps, joins, leaves or yields to |
-//! | [`member`] | one cluster member: the protocols of its clients and peers |
+//! | [`member`] | one cluster member: the protocols of its clients and peers, and how a process becomes one |
 
 #![forbid(unsafe_code)]
 
 pub mod member;
 pub mod peers;
-pub mod survey;
 
 pub use metastore_raft as raft;
 pub use metastore_store::{

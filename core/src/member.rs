@@ -3,6 +3,8 @@
 //! Each input goes to the protocol that it concerns, and is followed by a step of up to three rounds. In the first half of a
 //! round raft runs, and the new state is published (`run_raft`). In the second half the protocols react to that state
 //! (`poll_protocols`).
+//!
+//! `Member` decides nothing itself. It gives each protocol what that needs from the others, and performs what it returns.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -10,15 +12,15 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use crate::api::command::Request;
+use crate::api::condition::{Condition, Corruption};
+use crate::api::join::{Answer, Question};
 use crate::api::response::CommandResponse;
 use crate::config::MemberConfig;
-use crate::mvcc::values::unloaded;
 use crate::raft::Raft;
 use crate::raft::cluster_version_of;
-use crate::raft::disk_op::DiskReply;
 use crate::raft::log_compaction::LogCompaction;
 use crate::raft::log_storage::LogStorage;
-use crate::raft::metrics::{self, RaftStatus};
+use crate::raft::metrics;
 use crate::raft::network::Network;
 use crate::raft::outbox::{Outbox, SharedOutbox};
 use crate::raft::proposer;
@@ -31,13 +33,16 @@ use crate::state::activity::Activity;
 use crate::state::checkpoint::BadMetadata;
 use crate::state::published::Published;
 
-mod cluster;
 mod condition;
 mod context;
+mod health;
 mod input;
 mod input_batch;
 mod inspect;
+mod integrity;
 mod kept;
+mod leadership;
+mod membership;
 mod messages;
 mod output;
 mod publish;
@@ -46,23 +51,31 @@ mod stopping;
 mod storage;
 mod timers;
 
-pub use cluster::peer_directories::DirectoryCheck;
 pub use input::{Input, Recovered};
 pub use input_batch::InputBatch;
+pub use inspect::Inspect;
 pub use kept::Kept;
+pub use membership::joiner;
+pub use membership::peer_directories::DirectoryCheck;
 pub use output::{Output, Report, Stop};
 pub use requests::{admission, membership_rules};
 pub use timers::Timer;
 
-use cluster::ClusterProtocols;
 use context::Context;
+use health::HealthProtocols;
+use integrity::IntegrityProtocols;
+use integrity::divergence::check_hash;
+use integrity::value_repair::ValueRepair;
+use leadership::LeadershipProtocols;
+use membership::MembershipProtocols;
+use membership::bootstrap::bootstrap;
+use membership::standing::{is_managed, set_own_list};
 use requests::RequestProtocols;
 use requests::pending_proposals::Proposer;
 use requests::proposals::FinishedProposal;
 use requests::request_numbers::RequestNumbers;
 use storage::StorageProtocols;
 use storage::checkpoints::Checkpoints;
-use storage::value_repair::ValueRepair;
 
 /// A cluster member: raft, the replicated state and the pending client requests, without any IO.
 ///
@@ -77,10 +90,13 @@ use storage::value_repair::ValueRepair;
 /// A member is not `Send`: it stays on the thread that created it.
 pub struct Member {
     cx: Context,
-    /// This member was removed, has yielded, or its history diverged. It takes no part any more.
+    /// This member was removed, is fenced, or its history diverged. It takes no part any more.
     is_stopped: bool,
     requests: RequestProtocols,
-    cluster: ClusterProtocols,
+    leadership: LeadershipProtocols,
+    membership: MembershipProtocols,
+    integrity: IntegrityProtocols,
+    health: HealthProtocols,
     storage: StorageProtocols,
 }
 
@@ -136,12 +152,20 @@ impl Member {
         let mut member = Self {
             is_stopped: false,
             requests: RequestProtocols::new(&cx.config),
-            cluster: ClusterProtocols::new(&mut cx, recovered.directories, logged_version),
-            storage: StorageProtocols::new(&cx, checkpoints, log_compaction, value_repair),
+            leadership: LeadershipProtocols::new(&cx),
+            membership: MembershipProtocols::new(&mut cx, recovered.directories, logged_version),
+            integrity: IntegrityProtocols::new(value_repair),
+            health: HealthProtocols::default(),
+            storage: StorageProtocols::new(&cx, checkpoints, log_compaction),
             cx,
         };
-        if !member.stay_withdrawn() {
-            member.bootstrap();
+        match member.membership.fencing.fence().cloned() {
+            Some(fence) => {
+                // It never enters raft, but shows the state that it has.
+                member.cx.executor.run_until_idle(now);
+                member.stop(Stop::Fenced(fence.into()));
+            }
+            None => bootstrap(&mut member.cx),
         }
         member.step();
         Ok(member)
@@ -154,21 +178,24 @@ impl Member {
     pub fn handle(&mut self, now: Duration, input: Input) {
         assert!(now >= self.cx.now, "time never goes backwards");
         let before = std::mem::replace(&mut self.cx.now, now);
-        let cx = &mut self.cx;
+        let (cx, storage) = (&mut self.cx, &mut self.storage);
         cx.outbox.borrow_mut().now = now;
         match input {
             Input::Requests(requests) => self.handle_requests(requests),
-            _ if self.is_stopped && !self.cluster.survey.has_yielded() => {}
-            Input::Question(question) => self.handle_question(*question),
-            Input::Answer { round, url, answer } => self.handle_answer((round, url), answer),
-            Input::MemberList(list) => cx
-                .config
-                .attributes
-                .iter_mut()
-                .for_each(|it| it.member_list.clone_from(&list)),
             _ if self.is_stopped => {}
+            Input::Question(question) => match self.membership.handle_question(cx, *question) {
+                Ok(Some(change)) => _ = self.requests.membership_changes.reconcile(cx, change),
+                Ok(None) => {}
+                Err(reason) => self.stop(reason),
+            },
+            Input::Answer { round, url, answer } => {
+                let result = self.membership.handle_answer(cx, (round, &url), answer);
+                (self.membership).report(cx, &self.integrity.refusals.leaders());
+                result.unwrap_or_else(|reason| self.stop(reason));
+            }
+            Input::MemberList(list) => set_own_list(cx, list),
             Input::Tick => {}
-            Input::StepEnded => self.storage.wal_stall.handle_step_ended(before, now),
+            Input::StepEnded => storage.wal_stall.handle_step_ended(before, now),
             Input::Peer {
                 from,
                 directory,
@@ -179,13 +206,18 @@ impl Member {
                 directory,
                 known,
                 version,
-            } => self.handle_handshake((from, directory), known, version),
-            Input::Draining(is_draining) => self.cluster.availability.is_draining = is_draining,
-            Input::PeerGone(peer) => self.handle_peer_gone(peer),
-            Input::PeerUnreachable { message, reason } => self.handle_unreachable(message, reason),
+            } => match (self.membership).handle_handshake(cx, (from, directory), known, version) {
+                Ok(()) => self.leadership.handle_handshake(cx, from),
+                Err(reason) => self.stop(reason),
+            },
+            Input::Draining(is_draining) => self.health.availability.is_draining = is_draining,
+            Input::PeerGone(peer) => self.leadership.handle_peer_gone(cx, peer),
+            Input::PeerUnreachable { message, reason } => {
+                self.requests.handle_unreachable(cx, message, reason);
+            }
             Input::PeerProgress(peer) => cx.update_link(peer, |it| it.progressed_at = now),
             Input::Written { up_to, result } => {
-                self.storage.wal_stall.handle_synced(up_to);
+                storage.wal_stall.handle_synced(up_to);
                 let confirm = || cx.outbox.borrow_mut().confirm_writes(up_to, &result);
                 cx.executor.enter(confirm);
                 if result.is_ok() {
@@ -196,18 +228,18 @@ impl Member {
                 index,
                 result,
                 files,
-            } => self
-                .storage
-                .checkpoints
-                .handle_result(cx, index, result, files),
-            Input::DiskReply(call, reply) => self.handle_disk_reply(call, reply),
-            Input::Damaged(record) => self.storage.value_repair.handle_damage(record),
-            Input::DiskRoom(room) => self.cluster.drop_out.handle_room(room),
-            Input::DiskFault(fault) => self.cluster.drop_out.handle_fault(fault),
-            Input::Memory(shares) => self.handle_memory(shares),
-            Input::MemoryPressure(pressure) => self.storage.eviction.pressure = pressure,
-            Input::LogRoom(bytes) => self.storage.log_compaction.set_room(bytes),
-            Input::BrokenFile => self.storage.checkpoints.handle_broken_file(),
+            } => storage.checkpoints.handle_result(cx, index, result, files),
+            Input::DiskReply(call, reply) => {
+                self.integrity.value_repair.handle_disk_reply(&reply);
+                cx.finish_disk_call(call, reply);
+            }
+            Input::Damaged(record) => self.integrity.value_repair.handle_damage(record),
+            Input::DiskRoom(room) => self.health.drop_out.handle_room(room),
+            Input::DiskFault(fault) => self.health.drop_out.handle_fault(fault),
+            Input::Memory(shares) => storage.handle_memory(cx, shares),
+            Input::MemoryPressure(pressure) => storage.eviction.pressure = pressure,
+            Input::LogRoom(bytes) => storage.log_compaction.set_room(bytes),
+            Input::BrokenFile => storage.checkpoints.handle_broken_file(),
             Input::Cancelled(token) => self.requests.proposals.handle_cancellation(token),
             Input::LockCallEnded { call, end } => self.requests.lock_keys.handle_end(cx, call, end),
         }
@@ -247,21 +279,15 @@ impl Member {
         &self.cx.published
     }
 
-    /// Whether this is a member that votes, or a learner, as far as it has applied the log. False for a joining voter that has
-    /// yet to catch up.
-    pub fn has_finished_joining(&self) -> bool {
-        let state_machine = self.cx.state_machine.borrow();
-        let membership = state_machine.membership.membership();
-        let mut configs = membership.get_joint_config().iter();
-        membership.get_node(&self.cx.id).is_some_and(|peer| {
-            !peer.added_as_voter || configs.all(|voters| voters.contains(&self.cx.id))
-        })
+    /// Answers another process. Afterwards, pass the question as [`Input::Question`].
+    pub fn answer(&self, question: &Question) -> Answer {
+        self.membership.reconciler.answer(&self.cx, question)
     }
 
     /// Does everything that is due at this time.
     fn step(&mut self) {
         if self.is_stopped {
-            return self.poll_survey();
+            return;
         }
         for _ in 0..ROUNDS_MAX {
             self.run_raft();
@@ -279,23 +305,12 @@ impl Member {
         self.storage.eviction.resume_apply(&self.cx, is_freeing);
     }
 
-    fn handle_disk_reply(&mut self, call: u64, reply: DiskReply) {
-        if let DiskReply::Values(records) = &reply {
-            for damaged in unloaded(records).cloned() {
-                self.storage.value_repair.handle_damage(damaged);
-            }
-        }
-        let cx = &self.cx;
-        cx.executor
-            .enter(|| cx.outbox.borrow_mut().finish_disk_call(call, reply));
-    }
-
     /// The first half of a round: hands raft what waits for it, lets it run, publishes the new state and answers proposals and
     /// reads.
     fn run_raft(&mut self) {
         self.requests.proposals.send_queued(&mut self.cx);
         let is_blocked = self.storage.wal_stall.blocks_raft(self.cx.now);
-        self.cluster.check_quorum.poll(&self.cx, is_blocked);
+        self.leadership.check_quorum.poll(&self.cx, is_blocked);
         let forward = |cx: &mut Context, request| self.requests.lease_requests.forward(cx, request);
         self.requests.read_index.start(&mut self.cx, forward);
         // This comes before raft applies anything. Compacted revisions stay until a view with the new compact revision is
@@ -308,14 +323,22 @@ impl Member {
             .eviction
             .poll(&self.cx, &self.storage.checkpoints);
         self.handle_raft_status();
-        self.poll_peer_directories();
+        if !self.is_stopped
+            && std::mem::take(&mut self.cx.state_machine.borrow_mut().members_changed)
+        {
+            match self.membership.handle_members_changed(&mut self.cx) {
+                Ok(()) => self.flush_outbox(),
+                Err(reason) => self.stop(reason),
+            }
+        }
         self.respond_to_proposals(finished);
         self.requests.proposals.poll(&mut self.cx);
         let confirmed = self.requests.read_index.poll(&mut self.cx);
-        self.reject_stalled_reads();
+        let stops_replication = self.storage.wal_stall.stops_replication(self.cx.now);
+        (self.requests).reject_stalled_reads(&mut self.cx, stops_replication);
         self.requests.lease_requests.handle_confirmed(confirmed);
-        let timeout_error = self.cluster.check_quorum.timeout_error(&self.cx);
-        let contact_since = self.cluster.check_quorum.contact_since();
+        let timeout_error = self.leadership.check_quorum.timeout_error(&self.cx);
+        let contact_since = self.leadership.check_quorum.contact_since();
         self.requests
             .proposals
             .expire(&mut self.cx, contact_since, &timeout_error);
@@ -357,16 +380,18 @@ impl Member {
                     self.storage.auto_compactor.handle_result(&self.cx, &result)
                 }
                 Proposer::Attributes => self
-                    .cluster
+                    .membership
                     .attributes
                     .handle_result(&self.cx, result.is_ok()),
                 Proposer::CopyCheck => self
-                    .cluster
+                    .integrity
                     .copy_check
                     .handle_result(&self.cx, result.is_ok()),
-                Proposer::Absences => self.cluster.absences.handle_result(),
-                Proposer::Survey => {}
-                Proposer::LockKeys(proposal) => self.handle_lock_result(*proposal, result),
+                Proposer::Absences => self.health.absences.handle_result(),
+                Proposer::LockKeys(proposal) => {
+                    let condition = self.condition();
+                    (self.requests).handle_lock_result(&mut self.cx, condition, *proposal, result);
+                }
                 Proposer::Client(_) | Proposer::Remote { .. } => {
                     unreachable!("clients are answered at once")
                 }
@@ -376,19 +401,12 @@ impl Member {
 
     /// Publishes what has changed since raft has run, and starts what follows from it.
     fn handle_raft_status(&mut self) {
-        let active = 2 * self.cx.config.election_timeout;
-        let status = {
-            let applied = &self.cx.state_machine.borrow().membership;
-            RaftStatus::at(&self.cx.raft, applied, self.cx.now, active)
-        };
-        let leader = self.cluster.check_quorum.update(&self.cx, &status);
+        let status = self.cx.raft_status(2 * self.cx.config.election_timeout);
+        let leader = self.leadership.check_quorum.update(&self.cx, &status);
         let leader = leader.filter(|_| !self.storage.wal_stall.blocks_raft(self.cx.now));
-        self.storage
-            .wal_stall
-            .handle_committed(self.cx.now, status.committed);
-        self.compact_log(&status);
-        self.storage.background_compaction.handle_applied(&self.cx);
-        self.find_trouble();
+        self.storage.handle_raft_status(&self.cx, &status);
+        let is_raft_leader = self.leadership.check_quorum.raft_leader_term().is_some();
+        (self.health.drop_out).poll(&mut self.cx, &self.storage.checkpoints, is_raft_leader);
         self.publish(&status, leader);
         self.cx.update_led_terms();
         self.cx.forget_removed_senders(status.leader);
@@ -396,125 +414,115 @@ impl Member {
 
     /// The second half of a round: the protocols react to the new state. Returns whether there is work for another round.
     fn poll_protocols(&mut self) -> bool {
-        self.poll_survey();
-        let mut has_work = self.poll_lease_requests();
-        has_work |= self.poll_auto_compaction();
+        let leader_term = self.leadership.check_quorum.raft_leader_term();
+        let mut has_work = self.requests.poll_leases(&mut self.cx, leader_term);
+        if let Some(request) = self.storage.auto_compactor.poll(&self.cx) {
+            let request = Request::Compact(request);
+            (self.requests.proposals).propose(&self.cx, Proposer::AutoCompaction, request);
+            has_work = true;
+        }
         while let Some(cleanup) = self.requests.lock_keys.poll(&self.cx) {
-            self.propose_for_lock(cleanup);
+            let condition = self.condition();
+            (self.requests).propose_for_lock(&mut self.cx, condition, cleanup);
         }
-        let timeout_error = self.cluster.check_quorum.timeout_error(&self.cx);
-        has_work |= self
-            .requests
-            .membership_changes
-            .poll(&mut self.cx, &timeout_error);
-        for id in self.cluster.learner_promotion.poll(&self.cx) {
-            if self
-                .requests
-                .membership_changes
-                .promote_learner(&self.cx, id)
-            {
-                self.cluster.reconciler.handle_promotion();
-                has_work = true;
-            }
-        }
-        if let Some(change) = self.cluster.reconciler.poll(&self.cx) {
-            has_work |= self.requests.membership_changes.reconcile(&self.cx, change);
-        }
-        match self.storage.value_repair.poll(&mut self.cx) {
+        has_work |= self.poll_membership();
+        match self.integrity.value_repair.poll(&mut self.cx) {
             Ok(has_more) => has_work |= has_more,
-            Err(last) => self.stop(last),
+            Err(reason) => self.stop(reason),
         }
         let condition = self.condition();
-        has_work |= self.poll_leader_transfer(condition) || self.poll_drop_out();
+        has_work |= self.poll_leadership(condition);
         let is_raft_leader = metrics::leads(&self.cx.raft);
-        let (comparisons, is_corrupt) = (
-            self.cluster.corruption_check.comparisons(),
-            self.cluster.corruption_check.is_corrupt(),
-        );
-        if self
-            .cluster
-            .snapshot_check
-            .poll(&mut self.cx, comparisons, is_corrupt)
-        {
-            self.cluster.corruption_check.check_soon(&self.cx);
-        }
-        has_work |= self.cluster.corruption_check.poll(&self.cx, is_raft_leader);
+        has_work |= self.integrity.poll_hashes(&mut self.cx, is_raft_leader);
         self.poll_own_facts();
         self.report_corruption();
-        self.check_leader_hash();
+        if let Some(leader) = self.cx.leader() {
+            let comparison = self.integrity.corruption_check.comparisons().get(&leader);
+            let result = check_hash(self.membership.sender(leader), comparison);
+            result.unwrap_or_else(|reason| self.stop(reason));
+        }
         let is_busy = is_raft_leader
             || self.is_stopped
             || self.storage.wal_stall.has_unsynced_vote()
             || !condition.may_vote();
-        has_work |= self.cluster.election_timer.poll(
-            &self.cx,
-            !is_busy && self.cluster.corruption_check.may_campaign(&self.cx),
-        );
-        has_work |= self.cluster.member_discovery.poll(&self.cx);
-        has_work |= self
-            .cluster
-            .member_discovery
-            .poll_removed(&self.cx, is_raft_leader);
-        self.stop_if_removed(is_raft_leader);
-        has_work || self.has_ready_requests()
+        let may_campaign = !is_busy && self.integrity.corruption_check.may_campaign(&self.cx);
+        has_work |= self.leadership.election_timer.poll(&self.cx, may_campaign);
+        let discovery = &mut self.membership.member_discovery;
+        has_work |= discovery.poll(&self.cx) | discovery.poll_removed(&self.cx, is_raft_leader);
+        let result = self.membership.check_removal(&self.cx, is_raft_leader);
+        result.unwrap_or_else(|reason| self.stop(reason));
+        has_work || self.requests.are_ready(&self.cx)
+    }
+
+    /// Asks who is at the known addresses, and changes the membership. Returns whether there is work for another round.
+    fn poll_membership(&mut self) -> bool {
+        let (cx, membership) = (&mut self.cx, &mut self.membership);
+        let asks_all = membership.fencing.has_suspects(cx.now);
+        if !self.is_stopped && membership.survey.poll(cx, asks_all) {
+            self.integrity.refusals.poll(cx);
+            membership.report(cx, &self.integrity.refusals.leaders());
+            // A corrupt member retires only at the start of a round, so that it can first hand over its leadership.
+            if self.integrity.corruption_check.corruption() == Corruption::Confirmed
+                && is_managed(cx)
+            {
+                self.stop(Stop::Retired);
+            }
+        }
+        let (cx, membership) = (&mut self.cx, &mut self.membership);
+        let changes = &mut self.requests.membership_changes;
+        let timeout_error = self.leadership.check_quorum.timeout_error(cx);
+        let mut has_work = changes.poll(cx, &timeout_error);
+        for id in membership.learner_promotion.poll(cx) {
+            if changes.promote_learner(cx, id) {
+                membership.reconciler.handle_promotion();
+                has_work = true;
+            }
+        }
+        if let Some(change) = membership.reconciler.poll(cx) {
+            has_work |= changes.reconcile(cx, change);
+        }
+        has_work
+    }
+
+    /// Hands over the leadership if a client or a fault calls for that, and otherwise records the absent voters. Returns whether
+    /// it has done either.
+    fn poll_leadership(&mut self, condition: Condition) -> bool {
+        let (cx, transfer) = (&mut self.cx, &mut self.leadership.leader_transfer);
+        if cx.config.avoids_leadership && self.leadership.check_quorum.is_at_heartbeat(cx) {
+            transfer.offer(cx);
+        }
+        let (wal_stall, drop_out) = (&mut self.storage.wal_stall, &mut self.health.drop_out);
+        if cx.is_leader() && wal_stall.should_hand_over(cx.now) && transfer.resign(cx) {
+            wal_stall.handle_handover(cx.now);
+            return true;
+        }
+        if condition.has_damaged_state() && transfer.resign(cx) || transfer.poll(cx) {
+            return true;
+        }
+        if cx.is_leader() && drop_out.should_hand_over(cx) && transfer.resign(cx) {
+            drop_out.handle_handover(cx.now);
+            return true;
+        }
+        let is_due = self.leadership.may_record_absences(cx);
+        let Some(request) = is_due.then(|| self.health.absences.poll(cx)).flatten() else {
+            return false;
+        };
+        (self.requests.proposals).propose(cx, Proposer::Absences, request);
+        true
     }
 
     /// Proposes this member's attributes, and the result of its copy check.
     fn poll_own_facts(&mut self) {
         let condition = self.condition();
-        let (cx, check) = (&mut self.cx, &self.cluster.corruption_check);
+        let (cx, proposals) = (&mut self.cx, &mut self.requests.proposals);
         let is_mute = condition.is_corrupt() || condition.has_dropped_out;
-        let attributes =
-            self.cluster
-                .attributes
-                .poll(cx, is_mute, self.cluster.survey.is_settled());
-        if let Some(request) = attributes.map(Request::Publish) {
-            self.requests
-                .proposals
-                .propose_to_leader(cx, Proposer::Attributes, request);
+        let is_settled = self.membership.is_settled(cx);
+        if let Some(attributes) = self.membership.attributes.poll(cx, is_mute, is_settled) {
+            proposals.propose_to_leader(cx, Proposer::Attributes, Request::Publish(attributes));
         }
-        if let Some(request) = self.cluster.copy_check.poll(cx, check.comparisons()) {
-            self.requests
-                .proposals
-                .propose_to_leader(cx, Proposer::CopyCheck, request);
+        let comparisons = self.integrity.corruption_check.comparisons();
+        if let Some(request) = self.integrity.copy_check.poll(cx, comparisons) {
+            proposals.propose_to_leader(cx, Proposer::CopyCheck, request);
         }
-    }
-
-    /// Whether requests can go on at once.
-    fn has_ready_requests(&self) -> bool {
-        let proposals = self.requests.proposals.send_at(&self.cx).into_iter();
-        let next = proposals
-            .chain(self.requests.read_index.deadline(&self.cx))
-            .min();
-        next.is_some_and(|at| at <= self.cx.now)
-    }
-
-    fn poll_lease_requests(&mut self) -> bool {
-        let leader_term = self.cluster.check_quorum.raft_leader_term();
-        let proposals = self.requests.lease_requests.poll(&mut self.cx, leader_term);
-        self.confirm_lease_requests();
-        let has_proposals = !proposals.is_empty();
-        for (proposal, request) in proposals {
-            let proposer = Proposer::Lessor(proposal);
-            self.requests.proposals.propose(&self.cx, proposer, request);
-        }
-        has_proposals
-    }
-
-    /// Lease requests for this leader wait for a quorum check together with the linearizable reads.
-    fn confirm_lease_requests(&mut self) {
-        let requests = self.requests.lease_requests.take_unconfirmed();
-        self.requests.read_index.handle_lease_requests(requests);
-    }
-
-    fn poll_auto_compaction(&mut self) -> bool {
-        let Some(request) = self.storage.auto_compactor.poll(&self.cx) else {
-            return false;
-        };
-        let request = Request::Compact(request);
-        self.requests
-            .proposals
-            .propose(&self.cx, Proposer::AutoCompaction, request);
-        true
     }
 }

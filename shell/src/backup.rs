@@ -3,7 +3,7 @@
 //! Each member with `--backup-url` writes to its own folder there, so members do not need to coordinate. The backup
 //! thread carries out the decisions of [`metastore_core::backup::Writer`].
 
-mod bookmark;
+pub(crate) mod bookmark;
 pub mod encoding;
 pub mod keys;
 pub(crate) mod location;
@@ -110,10 +110,6 @@ impl Backups {
         wal_dir: &Path,
     ) -> Result<Option<Self>> {
         let bookmark = BookmarkFile::in_dir(wal_dir);
-        // The history forks here.
-        if config.force_new_cluster {
-            bookmark.remove()?;
-        }
         let Some(config) = &config.backup else {
             return Ok(None);
         };

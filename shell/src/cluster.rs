@@ -5,4 +5,5 @@ pub(crate) mod discovery;
 pub(crate) mod ids;
 pub(crate) mod managed;
 pub(crate) mod peer_urls;
+pub(crate) mod recovery;
 mod srv;

@@ -93,6 +93,8 @@ pub struct Config {
     pub take_over_client_urls: Vec<Url>,
     /// The URLs at which other members connect. At least one.
     pub initial_advertise_peer_urls: Vec<Url>,
+    /// Whether those URLs are from the operator, and not a default.
+    pub has_given_peer_urls: bool,
     /// The URLs at which clients connect. At least one.
     pub advertise_client_urls: Vec<Url>,
     /// The address from which this member connects to others, if the feature gate `SetMemberLocalAddr` is on.
@@ -114,8 +116,6 @@ pub struct Config {
     pub strict_reconfig_check: bool,
     /// Keep the data, and make this member the only member of its cluster.
     pub force_new_cluster: bool,
-    /// Whether this member has restarted itself on the same data. Such a start never forces a new cluster.
-    pub has_resumed: bool,
     /// Promote learners that have caught up.
     pub auto_promote_learners: bool,
     /// Hand the leadership to a member without this setting, whenever one is in sync.

@@ -196,6 +196,8 @@ metrics! {
         "Duration of checkpoint writes, including their pauses.", doubling(0.001, 14));
     CHECKPOINT_FAILURES: IntCounter = register_int_counter!("metastore_checkpoint_failures_total",
         "Checkpoints that could not be written.");
+    SPLIT_BRAIN: IntGauge = register_int_gauge!("metastore_split_brain",
+        "1 while this member sees a second cluster that serves, refuses a leader, is fenced, or waits for a majority of its list.");
     HAS_TROUBLE: IntGauge = register_int_gauge!("metastore_has_trouble",
         "1 while a disk of this member is full, fails or hangs, its files are gone, or its memory is too small.");
     HAS_DROPPED_OUT: IntGauge = register_int_gauge!("metastore_has_dropped_out",

@@ -20,7 +20,6 @@ mod connectivity;
 pub(crate) mod convert;
 pub(crate) mod dial;
 mod dialer;
-pub(crate) mod discovery;
 mod dns;
 pub(crate) mod etcd_peer;
 mod handshake;

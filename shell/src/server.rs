@@ -59,7 +59,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use metastore_core::state::checkpoint::BadMetadata;
-pub use metastore_core::survey::joiner::Owner;
 use metastore_disk::data_dir::MemberIdentity;
 use metastore_disk::data_dir::{DataDir, DataDirError};
 use metastore_disk::files::{PinnedPath, RealFiles};
@@ -135,12 +134,9 @@ pub enum StartError {
     /// The system allows too few open files.
     #[error(transparent)]
     FileLimit(#[from] TooFewFiles),
-    /// See [`Stopped::Resumes`].
+    /// See [`Stopped::Restarts`].
     #[error("this member must start again")]
-    Resumes,
-    /// See [`Stopped::Rejoins`].
-    #[error("member {:x} has to rejoin its cluster", .0.member_id)]
-    Rejoins(Owner),
+    Restarts,
     /// The system refused a thread or a runtime.
     #[error("cannot start a thread: {0}; raise the limit on processes or memory")]
     Thread(#[from] io::Error),
@@ -167,11 +163,8 @@ pub enum Stopped {
     DiskFailed(String),
     /// The member was removed from its cluster.
     Removed,
-    /// This member is in the state `auto`, and was removed, has confirmed damage, or has yielded without writes of its own.
-    /// Start a new process, and pass this to [`Server::start`].
-    Rejoins(Owner),
-    /// This member has yielded to a force that does not count, or must load a snapshot. Start a new process.
-    Resumes,
+    /// This member has retired or must load a snapshot, which its data directory records. Start a new process.
+    Restarts,
     /// The member's data do not fit its cluster: it has lost data, its leader lacks data, or the data are from a newer
     /// release. The text says what to do.
     Diverged(String),
@@ -232,14 +225,12 @@ impl Server {
     }
 
     /// Starts a member and returns when its ports are open. Each port 0 in `config` is replaced with the port that was chosen.
-    /// `retired` is the member whose process has stopped to rejoin. `convert` runs before the data directory
-    /// is opened, and must leave it free of etcd's data.
+    /// `convert` runs before the data directory is opened, and must leave it free of etcd's data.
     ///
     /// # Errors
     /// The listeners are opened first, so a port in use leaves the data untouched.
     pub fn start(
         config: &mut Config,
-        retired: Option<Owner>,
         convert: fn(&Config) -> anyhow::Result<()>,
     ) -> Result<Self, StartError> {
         metrics::start(config);
@@ -248,7 +239,7 @@ impl Server {
         check_and_convert(config, convert)?;
         let (mut listeners, limits) = (Listeners::open(config)?, raise_file_limit()?);
         let (origin, mut data) = (Instant::now(), DataDir::open(&config.data_dir)?);
-        let (shared, bootstrap, opened) = prepare(config, &mut data, retired, limits)?;
+        let (shared, bootstrap, opened) = prepare(config, &mut data, limits)?;
         let (identity, (calls, receiver)) = (&bootstrap.identity, queue::new());
         let backups = open_backups(config, identity, &data)?;
         let local = options::local_member(config, &bootstrap, &shared);
@@ -359,7 +350,7 @@ impl Server {
                 .find(|it| matches!(it, Stopped::Signal(_)))
         };
         match stopped {
-            Stopped::Rejoins(_) | Stopped::Resumes => signal().unwrap_or(stopped),
+            Stopped::Restarts => signal().unwrap_or(stopped),
             other => other,
         }
     }
@@ -399,7 +390,6 @@ struct Shared {
 fn prepare(
     config: &mut Config,
     dir: &mut DataDir,
-    retired: Option<Owner>,
     limits: ConnectionLimits,
 ) -> Result<(Shared, Bootstrap, OpenedData<RealFiles>), StartError> {
     traces::start(config);
@@ -411,8 +401,7 @@ fn prepare(
         dir.set_wal_dir(path)?;
     }
     let pins = dir.pin()?;
-    let identity = data::join_if_needed(config, dir, retired, &dialer)?;
-    let (bootstrap, opened) = data::open(config, (dir, identity), memory, limits, &dialer)?;
+    let (bootstrap, opened) = data::open(config, dir, (memory, limits), &dialer)?;
     data::check_after_wait(dir)?;
     let member_id = bootstrap.identity.member_id;
     let access_log = AccessLog::start(config, member_id).map_err(|error| {
@@ -510,8 +499,7 @@ impl Shared {
 impl From<Stopped> for StartError {
     fn from(stopped: Stopped) -> Self {
         Self::Data(match stopped {
-            Stopped::Rejoins(it) => return Self::Rejoins(it),
-            Stopped::Resumes => return Self::Resumes,
+            Stopped::Restarts => return Self::Restarts,
             Stopped::DiskFailed(reason) | Stopped::Diverged(reason) => reason,
             Stopped::Removed => threads::REMOVED.into(),
             Stopped::Panicked => "the member thread panicked before it was ready".into(),

@@ -7,6 +7,7 @@ pub use crate::backup::marker::Marker;
 pub use crate::backup::{encoding as backup_encoding, keys as backup_keys, names as backup_names};
 pub use crate::cluster::ids::{ClusterIds, initial_ids};
 pub use crate::cluster::peer_urls::check_advertised;
+pub use crate::cluster::recovery::force_new_cluster;
 pub use crate::config::version::supported_version;
 pub use crate::http::console::page as console_page;
 pub use crate::http::json_method::JsonMethod;

@@ -18,6 +18,7 @@ use metastore_core::api::join::MemberList;
 use metastore_core::api::membership::MembershipChange;
 use metastore_core::api::request::ClientRequest;
 use metastore_core::member::Input;
+use metastore_core::raft::Force;
 use metastore_core::state::StateView;
 use metastore_proto::etcdserverpb::PutRequest;
 
@@ -135,7 +136,7 @@ impl Site for Machines<'_> {
 
     fn start(&mut self, machine: usize, flags: &Flags) {
         self.machines[machine].flags = flags.clone();
-        self.start_process(machine);
+        self.start_process(machine, false);
     }
 
     fn set_list(&mut self, machine: usize, flags: &Flags) {
@@ -192,6 +193,26 @@ impl Site for Machines<'_> {
         };
         let volume = Volume::restored(state, (machine, flags), token, &mut self.rng);
         self.machines[machine].volume = Some(volume);
+    }
+
+    fn force(&mut self, machine: usize) {
+        let volume = self.machines[machine]
+            .volume
+            .as_mut()
+            .expect("it has a member");
+        volume.force(&Force {
+            member_id: volume.owner.member_id,
+            peer_urls: vec![url(machine)],
+            has_given_urls: true,
+        });
+    }
+
+    fn unfence(&mut self, machine: usize) {
+        let volume = self.machines[machine]
+            .volume
+            .as_mut()
+            .expect("it has a member");
+        volume.fence = None;
     }
 
     fn forge(&mut self, machine: usize, write: u64) -> bool {
@@ -256,10 +277,9 @@ impl Site for Machines<'_> {
             learners: members.iter().filter(|it| it.is_learner).count(),
             desired: desired.into_iter().map(str::to_owned).collect(),
             leader: published.leader,
-            has_yielded: published.condition.has_yielded,
-            has_conflict: published.condition.has_yielded
-                || !findings.serving.is_empty()
-                || !findings.refused_leaders.is_empty(),
+            is_fenced: published.condition.is_fenced,
+            awaits_majority: published.condition.awaits_majority,
+            has_conflict: findings.is_critical(),
         })
     }
 }

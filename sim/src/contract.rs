@@ -163,5 +163,5 @@ impl Contract {
 
 /// Whether a member stops with this output.
 fn is_last(output: &Output) -> bool {
-    matches!(output, Output::Stop(reason) if !matches!(reason, Stop::Yielded(_)))
+    matches!(output, Output::Stop(reason) if !matches!(reason, Stop::Fenced(_)))
 }

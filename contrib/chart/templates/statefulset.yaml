@@ -39,6 +39,13 @@ spec:
           {{- else }}
           preferredDuringSchedulingIgnoredDuringExecution: [{weight: 100, podAffinityTerm: {{ $term }}}]
           {{- end }}
+      {{- if $forced }}
+      initContainers:
+        - {{ include "metastore.container" . | replace "name: metastore\n" "name: force\n" | indent 10 | trim }}
+          args: [force-new-cluster, /data/metastore]
+          resources: {{ toJson .Values.resources }}
+          volumeMounts: [{name: data, mountPath: /data}]
+      {{- end }}
       containers:
         - {{ include "metastore.container" . | indent 10 | trim }}
           args:
@@ -86,9 +93,6 @@ spec:
             {{- end }}
             {{- if .Values.recovery.bootstrapDespiteBackups }}
             - --bootstrap-despite-backups
-            {{- end }}
-            {{- if $forced }}
-            - --force-new-cluster
             {{- end }}
             {{- range .Values.extraArgs }}
             - {{ quote . }}

@@ -48,7 +48,7 @@ pub mod values;
 mod wire;
 
 pub use force_new_cluster::{Force, force_new_cluster};
-pub use lineage::{cluster_version_of, standing_of};
+pub use lineage::{Lineage, cluster_version_of, lineage_of};
 pub use log_storage::RecoveredLog;
 pub use long_log::{LongReplay, replay_bytes};
 pub use message::{MessageKind, PeerMessage};

@@ -512,7 +512,7 @@ impl RaftLogStorage<TypeConfig> for LogStorage {
             keep >= first,
             "entries below the checkpoint are committed and never truncated"
         );
-        // `member/cluster/divergence.rs` has refused a leader that lacks one of them.
+        // `member/integrity/divergence.rs` has refused a leader that lacks one of them.
         assert!(
             keep >= log.committed.next_index(),
             "no committed entry is truncated"

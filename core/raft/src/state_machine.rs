@@ -47,8 +47,6 @@ pub struct StateMachineData {
     pub last_applied: Option<LogId>,
     /// The last membership that was applied.
     pub membership: StoredMembership,
-    /// The last applied write of a client, or else the position of the checkpoint or snapshot, which may include one.
-    pub(crate) last_write: Option<LogId>,
     /// Leases that were created or removed since the member last took this list.
     pub affected_leases: Vec<i64>,
     /// Logins that were applied since the last published view, with their indexes.
@@ -101,7 +99,6 @@ impl StateMachineData {
         Self {
             state: State::new(),
             last_applied: None,
-            last_write: None,
             membership: StoredMembership::default(),
             affected_leases: Vec::new(),
             logins: Vec::new(),
@@ -135,7 +132,6 @@ impl StateMachineData {
         Self {
             state,
             last_applied: meta.last_log_id,
-            last_write: meta.last_log_id,
             membership: meta.last_membership,
             ..Self::new()
         }
@@ -203,12 +199,6 @@ impl StateMachineData {
             index,
             digest: self.compared_hash(),
         });
-    }
-
-    /// A hash of the users, roles and quotas.
-    pub fn settings_hash(&self) -> u32 {
-        let hashes = self.hasher.borrow_mut().settings(&self.state);
-        crc32c::crc32c(hashes.as_flattened())
     }
 
     fn compared_hash(&self) -> u32 {
@@ -441,9 +431,6 @@ impl StateMachine {
                 };
                 let affected_lease = lease::affected_lease(command.request());
                 data.affected_leases.extend(affected_lease);
-                if command.request().is_client_write() {
-                    data.last_write = Some(log_id);
-                }
                 match command.request() {
                     Request::Login(login) if data.is_started => {
                         data.logins.push((index, login.clone()))

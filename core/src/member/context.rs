@@ -26,10 +26,12 @@ use crate::api::response::ClientResponse;
 use crate::config::MemberConfig;
 use crate::member::Output;
 use crate::raft::Raft;
+use crate::raft::disk_op::DiskReply;
 use crate::raft::links::Link;
 use crate::raft::log_storage::LogStorage;
 use crate::raft::message::{Body, Forwarded, LeaseResponses, PeerMessage};
-use crate::raft::metrics::{self, Progress};
+use crate::raft::metrics::{self, Progress, RaftStatus};
+use crate::raft::network::Reply;
 use crate::raft::outbox::SharedOutbox;
 use crate::raft::proposer;
 use crate::raft::runtime::Executor;
@@ -171,6 +173,12 @@ impl Context {
         Progress::of(&self.raft, self.now, self.config.election_timeout)
     }
 
+    /// The state of raft. A follower counts as active if it has responded within `active`.
+    pub(crate) fn raft_status(&self, active: Duration) -> RaftStatus {
+        let applied = &self.state_machine.borrow().membership;
+        RaftStatus::at(&self.raft, applied, self.now, active)
+    }
+
     /// Records an observation of the link to a member, and forgets the links to all others.
     pub(crate) fn update_link(&self, peer: u64, update: impl FnOnce(&mut Link)) {
         let links = &mut self.outbox.borrow_mut().links;
@@ -197,6 +205,28 @@ impl Context {
     /// Responds to a client of this member.
     pub(crate) fn respond(&mut self, token: u64, result: Result<ClientResponse, RequestError>) {
         self.output(Output::Response { token, result });
+    }
+
+    /// Gives raft the disk's reply to one of its calls.
+    pub(crate) fn finish_disk_call(&self, call: u64, reply: DiskReply) {
+        let finish = || self.outbox.borrow_mut().finish_disk_call(call, reply);
+        self.executor.enter(finish);
+    }
+
+    /// Replies to a call of another member.
+    pub(crate) fn reply(&self, to: u64, call: u64, reply: Reply) {
+        self.outbox.borrow_mut().reply(to, call, reply);
+    }
+
+    /// Whether this is a member that votes, or a learner, as far as it has applied the log. False for a joining voter that has
+    /// yet to catch up.
+    pub(crate) fn has_finished_joining(&self) -> bool {
+        let state_machine = self.state_machine.borrow();
+        let membership = state_machine.membership.membership();
+        let mut configs = membership.get_joint_config().iter();
+        membership.get_node(&self.id).is_some_and(|peer| {
+            !peer.added_as_voter || configs.all(|voters| voters.contains(&self.id))
+        })
     }
 
     /// Whether this member is the only voter of the newest membership in its log.

@@ -8,7 +8,7 @@ use crate::api::auth::Login;
 use crate::api::error::RequestError;
 use crate::api::join::Question;
 use crate::api::response::ClientResponse;
-use crate::api::standing::{Findings, Yielded};
+use crate::api::standing::{Fence, Findings};
 use crate::raft::PeerMessage;
 use crate::raft::disk_op::DiskOp;
 use crate::state::published::Published;
@@ -67,7 +67,7 @@ pub enum Output {
     Directories(Arc<DirectoryCheck>),
     /// Something has happened that an operator should know of.
     Report(Report),
-    /// This member no longer participates. The caller ends its process, except after [`Stop::Yielded`].
+    /// This member no longer participates. The caller ends its process, except after [`Stop::Fenced`].
     Stop(Stop),
 }
 
@@ -76,17 +76,9 @@ pub enum Output {
 pub enum Stop {
     /// This member was removed from the cluster. In the state `auto`, the reason is [`Stop::Retired`] instead.
     Removed,
-    /// This member, which is in the state `auto`, gives up its id. Stop it, and run a
-    /// [`Joiner`](crate::survey::joiner::Joiner) in its place.
-    Retired {
-        /// The only cluster that the joiner may give up the data for.
-        cluster_id: u64,
-        /// Whether that cluster has already gone on without this member. Otherwise the member is corrupt or in trouble.
-        is_removed: bool,
-    },
-    /// This member has yielded to the force of a member that its own cluster had already removed. Forget the
-    /// [`Stop::Yielded`], and start it again on the same data.
-    Resumes,
+    /// This member is in the state `auto`, and gives up its id because it was removed, is corrupt or has lost its files. Store
+    /// that with its data, and run a [`Joiner`](super::joiner::Joiner) in its place.
+    Retired,
     /// The leader's snapshot is this member's newest checkpoint now, but does not fit into memory beside its old state. Start
     /// the member again on the same data, with nothing left of that state or of its readers.
     LoadsSnapshot,
@@ -123,9 +115,9 @@ pub enum Stop {
         /// The revision that wrote the value.
         revision: i64,
     },
-    /// This member has yielded to another history. Store this with its data, and keep it running,
-    /// so that it can tell its operator and other processes.
-    Yielded(Box<Yielded>),
+    /// This member has left raft in favour of another cluster. Store this with its data, and keep it running, so that it can
+    /// tell its operator and other processes.
+    Fenced(Box<Fence>),
 }
 
 /// An event for the log and the metrics. It needs no other action.

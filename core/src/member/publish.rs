@@ -5,6 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::Member;
+use super::context::Context;
+use super::membership::member_discovery::MemberDiscovery;
 use crate::api::command::MemberAttributes;
 use crate::api::condition::Condition;
 use crate::api::response::MemberInfo;
@@ -14,8 +16,8 @@ use crate::mvcc::leases::Leases;
 use crate::mvcc::store::LEASE_QUOTA_BYTES;
 use crate::raft::membership::{MembershipConfig, learners};
 use crate::raft::metrics::RaftStatus;
-use crate::raft::state_machine::StateMachineData;
 use crate::raft::types::StoredMembership;
+use crate::state::StateView;
 use crate::state::published::Published;
 
 /// The published facts that do not come from the keys.
@@ -33,6 +35,43 @@ struct Status {
 }
 
 impl Status {
+    /// The facts that come from raft and the membership.
+    fn new(
+        cx: &Context,
+        raft: &RaftStatus,
+        leader: Option<u64>,
+        condition: Condition,
+        discovery: &MemberDiscovery,
+    ) -> Self {
+        let state_machine = cx.state_machine.borrow();
+        let applied = state_machine.applied().unwrap_or(0);
+        let is_alone =
+            |it: &StoredMembership| it.membership().nodes().map(|(id, _)| *id).eq([cx.id]);
+        let is_unlisted = || {
+            let newest = &raft.membership;
+            newest.log_id().is_some() && newest.membership().get_node(&cx.id).is_none()
+        };
+        Self {
+            applied,
+            committed: raft.committed.max(applied),
+            term: raft.term,
+            leader,
+            // A learner may apply an entry, and answer its client, while apply waits on this member.
+            reads_need_no_quorum: is_alone(&raft.membership)
+                && is_alone(&state_machine.membership)
+                && leader == Some(cx.id)
+                && state_machine.has_applied_term(raft.term)
+                && !condition.is_corrupt(),
+            condition: Condition {
+                may_be_removed: leader.is_none() && (discovery.may_be_removed() || is_unlisted()),
+                ..condition
+            },
+            wal_stalled_for: None,
+            trouble: None,
+            released_bytes_min: 0,
+        }
+    }
+
     fn assert_follows(&self, old: &Published) {
         assert!(
             self.applied >= old.applied,
@@ -64,8 +103,14 @@ impl Member {
         for (index, login) in logins {
             self.cx.output(Output::Login { index, login });
         }
-        let state_machine = self.cx.state_machine.borrow();
-        let status = self.status(raft, leader, &state_machine);
+        let (condition, state_machine) = (self.condition(), self.cx.state_machine.borrow());
+        let discovery = &mut self.membership.member_discovery;
+        let status = Status {
+            wal_stalled_for: self.storage.wal_stall.stalled_for(self.cx.now),
+            trouble: self.health.drop_out.trouble(),
+            released_bytes_min: self.storage.eviction.released_bytes_min,
+            ..Status::new(&self.cx, raft, leader, condition, discovery)
+        };
         let (kv, old) = (state_machine.state.kv(), &self.cx.published);
         let has_new_revision = kv.compact_revision() != old.view.compact_revision()
             || kv.revision() != old.view.revision();
@@ -73,7 +118,7 @@ impl Member {
         let bytes_in_use = kv.bytes_in_use() + LEASE_QUOTA_BYTES * kv.leases().len() as u64;
         let has_compacted =
             !self.storage.background_compaction.is_running() && bytes_in_use != old.bytes_in_use;
-        let has_discovered = self.cluster.member_discovery.take_changed(status.applied);
+        let has_discovered = discovery.take_changed(status.applied);
         let has_moved = kv.view.moves != old.view.moves;
         let is_same = !has_moved && !has_new_revision && !has_compacted && !has_discovered;
         if is_same && status == Status::of(old) {
@@ -82,17 +127,7 @@ impl Member {
         status.assert_follows(old);
         self.cx.assert_quorum();
         let view = state_machine.state.view();
-        let list = |it: &StoredMembership| list_members(it.membership(), &view.members);
-        let mut newest = list(&raft.membership);
-        let is_complete = !self.add_discovered(&mut newest, &view.removed);
-        let members = same_or_new(&old.members, newest);
-        let committed_members = match state_machine.membership.log_id() {
-            // Almost always: the newest membership is applied.
-            at @ Some(_) if at == raft.membership.log_id() && is_complete => Arc::clone(&members),
-            Some(_) => same_or_new(&old.committed_members, list(&state_machine.membership)),
-            None if is_initial(&raft.membership) && is_complete => Arc::clone(&members),
-            None => same_or_new(&old.committed_members, Vec::new()),
-        };
+        let (members, committed_members) = list_memberships(&self.cx, raft, &view, discovery);
         let published = Published {
             view: view.kv,
             leases: match view.auth.is_enabled() {
@@ -125,62 +160,52 @@ impl Member {
         self.cx.published = published.clone();
         self.cx.output(Output::Publish(Arc::new(published)));
     }
+}
 
-    /// Adds the members and the peer URLs that others have named and the log does not list. Returns whether there are any.
-    fn add_discovered(&self, members: &mut Vec<MemberInfo>, removed: &BTreeSet<u64>) -> bool {
-        let listed = members.len();
-        for (id, urls) in self.cluster.member_discovery.discovered() {
-            // The discovery forgets a removed member only later in this step.
-            if !removed.contains(id) && members.iter().all(|member| member.id != *id) {
-                members.push(MemberInfo::unstarted(*id, urls.clone()));
-            }
-        }
-        let mut has_added = members.len() > listed;
-        for member in members.iter_mut() {
-            if let Some(urls) = self.cluster.member_discovery.newer_urls(member.id) {
-                member.peer_urls.clone_from(urls);
-                has_added = true;
-            }
-        }
-        members.sort_unstable_by_key(|member| member.id);
-        has_added
-    }
+/// The newest and the committed members.
+fn list_memberships(
+    cx: &Context,
+    raft: &RaftStatus,
+    view: &StateView,
+    discovery: &MemberDiscovery,
+) -> (Arc<[MemberInfo]>, Arc<[MemberInfo]>) {
+    let (applied, old) = (&cx.state_machine.borrow().membership, &cx.published);
+    let list = |it: &StoredMembership| list_members(it.membership(), &view.members);
+    let mut newest = list(&raft.membership);
+    let is_complete = !add_discovered(discovery, &mut newest, &view.removed);
+    let members = same_or_new(&old.members, newest);
+    let committed = match applied.log_id() {
+        // Almost always: the newest membership is applied.
+        at @ Some(_) if at == raft.membership.log_id() && is_complete => Arc::clone(&members),
+        Some(_) => same_or_new(&old.committed_members, list(applied)),
+        None if is_initial(&raft.membership) && is_complete => Arc::clone(&members),
+        None => same_or_new(&old.committed_members, Vec::new()),
+    };
+    (members, committed)
+}
 
-    fn status(
-        &self,
-        raft: &RaftStatus,
-        leader: Option<u64>,
-        state_machine: &StateMachineData,
-    ) -> Status {
-        let applied = state_machine.applied().unwrap_or(0);
-        let is_alone =
-            |it: &StoredMembership| it.membership().nodes().map(|(id, _)| *id).eq([self.cx.id]);
-        Status {
-            applied,
-            committed: raft.committed.max(applied),
-            term: raft.term,
-            leader,
-            // A learner may apply an entry, and answer its client, while apply waits on this member.
-            reads_need_no_quorum: is_alone(&raft.membership)
-                && is_alone(&state_machine.membership)
-                && leader == Some(self.cx.id)
-                && state_machine.has_applied_term(raft.term)
-                && !self.cluster.corruption_check.is_corrupt(),
-            condition: Condition {
-                may_be_removed: leader.is_none() && self.may_be_removed(&raft.membership),
-                ..self.condition()
-            },
-            wal_stalled_for: self.storage.wal_stall.stalled_for(self.cx.now),
-            trouble: self.cluster.drop_out.trouble(),
-            released_bytes_min: self.storage.eviction.released_bytes_min,
+/// Adds the members and the peer URLs that others have named and the log does not list. Returns whether there are any.
+fn add_discovered(
+    discovery: &MemberDiscovery,
+    members: &mut Vec<MemberInfo>,
+    removed: &BTreeSet<u64>,
+) -> bool {
+    let listed = members.len();
+    for (id, urls) in discovery.discovered() {
+        // The discovery forgets a removed member only later in this step.
+        if !removed.contains(id) && members.iter().all(|member| member.id != *id) {
+            members.push(MemberInfo::unstarted(*id, urls.clone()));
         }
     }
-
-    /// Whether a peer or the newest membership says that this member is none.
-    fn may_be_removed(&self, newest: &StoredMembership) -> bool {
-        let is_listed = newest.membership().get_node(&self.cx.id).is_some();
-        self.cluster.member_discovery.may_be_removed() || newest.log_id().is_some() && !is_listed
+    let mut has_added = members.len() > listed;
+    for member in members.iter_mut() {
+        if let Some(urls) = discovery.newer_urls(member.id) {
+            member.peer_urls.clone_from(urls);
+            has_added = true;
+        }
     }
+    members.sort_unstable_by_key(|member| member.id);
+    has_added
 }
 
 /// Whether this is the initial membership of a cluster, which needs no agreement.

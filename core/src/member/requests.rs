@@ -5,7 +5,6 @@
 //! the error must tell the client.
 
 pub mod admission;
-pub(super) mod leader_transfer;
 pub(super) mod lease_requests;
 pub(super) mod lessor;
 pub(super) mod lock_keys;
@@ -16,7 +15,6 @@ pub(super) mod proposals;
 pub(super) mod read_index;
 pub(super) mod request_numbers;
 
-use leader_transfer::LeaderTransfer;
 use lease_requests::LeaseRequests;
 use lock_keys::{LockKeys, LockProposal};
 use membership_change::MembershipChanges;
@@ -25,12 +23,14 @@ use proposals::Proposals;
 use read_index::ReadIndex;
 
 use super::Member;
+use super::context::Context;
 use crate::api::command::{Command, Request};
 use crate::api::condition::{Condition, UNAVAILABLE};
 use crate::api::error::RequestError;
 use crate::api::request::ClientRequest;
 use crate::api::response::CommandResponse;
 use crate::config::MemberConfig;
+use crate::raft::message::{Body, Forwarded, PeerMessage};
 
 pub(super) struct RequestProtocols {
     pub(super) proposals: Proposals,
@@ -38,7 +38,6 @@ pub(super) struct RequestProtocols {
     pub(super) lease_requests: LeaseRequests,
     pub(super) lock_keys: LockKeys,
     pub(super) membership_changes: MembershipChanges,
-    pub(super) leader_transfer: LeaderTransfer,
 }
 
 impl RequestProtocols {
@@ -49,7 +48,99 @@ impl RequestProtocols {
             lease_requests: LeaseRequests::new(config),
             lock_keys: LockKeys::default(),
             membership_changes: MembershipChanges::default(),
-            leader_transfer: LeaderTransfer::default(),
+        }
+    }
+
+    /// Answers all waiting clients with an error.
+    pub(super) fn close(&mut self, cx: &mut Context, error: &RequestError) {
+        self.proposals.close(cx, error);
+        self.lock_keys.close(cx, error);
+        self.read_index.close(cx, error);
+        self.lease_requests.close(cx, error);
+        self.membership_changes.close(cx, error);
+    }
+
+    /// Whether requests can go on at once.
+    pub(super) fn are_ready(&self, cx: &Context) -> bool {
+        let proposals = self.proposals.send_at(cx).into_iter();
+        let next = proposals.chain(self.read_index.deadline(cx)).min();
+        next.is_some_and(|at| at <= cx.now)
+    }
+
+    /// Returns whether the lessor has proposed something. `leader_term` is the term in which raft leads, if it does.
+    pub(super) fn poll_leases(&mut self, cx: &mut Context, leader_term: Option<u64>) -> bool {
+        let proposals = self.lease_requests.poll(cx, leader_term);
+        self.confirm_lease_requests();
+        let has_proposals = !proposals.is_empty();
+        for (proposal, request) in proposals {
+            (self.proposals).propose(cx, Proposer::Lessor(proposal), request);
+        }
+        has_proposals
+    }
+
+    /// Lease requests for this leader wait for a quorum check together with the linearizable reads.
+    pub(super) fn confirm_lease_requests(&mut self) {
+        let requests = self.lease_requests.take_unconfirmed();
+        self.read_index.handle_lease_requests(requests);
+    }
+
+    /// Proposes a write or a cleanup of a lock key. It is rejected whenever a client's write would be.
+    pub(super) fn propose_for_lock(
+        &mut self,
+        cx: &mut Context,
+        condition: Condition,
+        (proposal, command): (LockProposal, Command),
+    ) {
+        // Whether a key needs a cleanup depends on the result of its write, however late that comes.
+        let awaits_result = matches!(proposal, LockProposal::Write(_));
+        let proposer = Proposer::LockKeys(Box::new(proposal.clone()));
+        let error = condition.write_rejection().or_else(|| {
+            let queued = (self.proposals).handle_request(cx, proposer, command, awaits_result);
+            queued.err()
+        });
+        if let Some(error) = error {
+            self.handle_lock_result(cx, condition, proposal, Err(error));
+        }
+    }
+
+    pub(super) fn handle_lock_result(
+        &mut self,
+        cx: &mut Context,
+        condition: Condition,
+        proposal: LockProposal,
+        result: Result<CommandResponse, RequestError>,
+    ) {
+        if let Some(next) = self.lock_keys.handle_result(cx, proposal, result) {
+            self.propose_for_lock(cx, condition, next);
+        }
+    }
+
+    /// Rejects the reads that would have to wait for a stalled disk, so that their clients can try another member.
+    pub(super) fn reject_stalled_reads(&mut self, cx: &mut Context, stops_replication: bool) {
+        if expects_no_entries(cx) {
+            self.read_index.reject_reads(cx, &UNAVAILABLE, true);
+        } else if stops_replication && !cx.is_leader() {
+            self.read_index.reject_reads(cx, &UNAVAILABLE, false);
+        }
+    }
+
+    /// Handles a message that may or may not have been delivered. Read index requests are resent after a pause.
+    /// Forwarded proposals are not, because they must never be proposed twice.
+    pub(super) fn handle_unreachable(
+        &mut self,
+        cx: &Context,
+        message: PeerMessage,
+        reason: String,
+    ) {
+        match message.body {
+            Body::Request(_) => cx.executor.enter(|| {
+                let mut outbox = cx.outbox.borrow_mut();
+                outbox.finish_call(message.call, Err(reason));
+            }),
+            Body::Forwarded(Forwarded::ReadIndexRequest | Forwarded::LeadershipCheck { .. }) => {
+                self.read_index.handle_unreachable(cx, message.call);
+            }
+            Body::Reply(_) | Body::Forwarded(_) => {}
         }
     }
 }
@@ -59,7 +150,8 @@ impl Member {
     pub(super) fn handle_requests(&mut self, requests: Vec<(u64, ClientRequest)>) {
         let (mut reads, condition) = (Vec::new(), self.condition());
         for (token, request) in requests {
-            if let Some(error) = self.rejection(condition, &request) {
+            let stopped = self.is_stopped.then_some(RequestError::Stopped);
+            if let Some(error) = stopped.or_else(|| rejection(&self.cx, condition, &request)) {
                 self.cx.respond(token, Err(error));
                 continue;
             }
@@ -77,7 +169,7 @@ impl Member {
                 }
                 ClientRequest::Lock(request) => {
                     let proposal = self.requests.lock_keys.handle_request(token, *request);
-                    self.propose_for_lock(proposal);
+                    self.requests.propose_for_lock(cx, condition, proposal);
                 }
                 ClientRequest::Lease(kind) => {
                     self.requests.lease_requests.handle_request(cx, token, kind)
@@ -87,92 +179,53 @@ impl Member {
                     .requests
                     .membership_changes
                     .handle_request(cx, token, change),
-                ClientRequest::TransferLeader(to) => {
-                    self.requests.leader_transfer.handle_transfer(cx, token, to)
-                }
+                ClientRequest::TransferLeader(to) => self
+                    .leadership
+                    .leader_transfer
+                    .handle_transfer(cx, token, to),
                 ClientRequest::StepDown => {
-                    self.cluster.availability.is_stopping = true;
-                    self.requests.leader_transfer.handle_step_down(cx, token)
+                    self.health.availability.is_stopping = true;
+                    self.leadership.leader_transfer.handle_step_down(cx, token)
                 }
                 ClientRequest::Defragment => self.storage.checkpoints.handle_defragment(token),
             }
         }
-        self.confirm_lease_requests();
+        self.requests.confirm_lease_requests();
         if !reads.is_empty() {
             self.requests.read_index.handle_reads(&mut self.cx, reads);
         }
     }
+}
 
-    /// A stopped member rejects everything. A corrupt one still takes lease requests, changes of the membership and
-    /// transfers: the leader decides about them.
-    fn rejection(&self, condition: Condition, request: &ClientRequest) -> Option<RequestError> {
-        match request {
-            _ if self.is_stopped => Some(RequestError::Stopped),
-            // The operator of a single member that has lost its files must be able to save a snapshot.
-            ClientRequest::Propose(it) if is_login(it) && self.is_last_copy() => {
-                condition.is_wal_stuck().then_some(UNAVAILABLE)
-            }
-            ClientRequest::Propose(_) | ClientRequest::Lock(_) => condition.write_rejection(),
-            ClientRequest::ReadIndex if condition.is_corrupt() => Some(RequestError::Corrupt),
-            ClientRequest::ChangeMembership(_) if condition.has_dropped_out => Some(UNAVAILABLE),
-            ClientRequest::Lease(_) if self.expects_no_entries() => Some(UNAVAILABLE),
-            _ => None,
+/// A corrupt member still takes lease requests, changes of the membership and transfers: the leader decides about them.
+fn rejection(cx: &Context, condition: Condition, request: &ClientRequest) -> Option<RequestError> {
+    match request {
+        ClientRequest::StepDown => None,
+        // Such a cluster may yet be fenced, which is harmless only because it has acknowledged nothing.
+        _ if condition.awaits_majority => Some(UNAVAILABLE),
+        // The operator of a single member that has lost its files must be able to save a snapshot.
+        ClientRequest::Propose(it) if is_login(it) && is_last_copy(cx, condition) => {
+            condition.is_wal_stuck().then_some(UNAVAILABLE)
         }
+        ClientRequest::Propose(_) | ClientRequest::Lock(_) => condition.write_rejection(),
+        ClientRequest::ReadIndex if condition.is_corrupt() => Some(RequestError::Corrupt),
+        ClientRequest::ChangeMembership(_) if condition.has_dropped_out => Some(UNAVAILABLE),
+        ClientRequest::Lease(_) if expects_no_entries(cx) => Some(UNAVAILABLE),
+        _ => None,
     }
+}
 
-    /// Whether this member has lost its files and still leads, because the others are no quorum. It keeps reading, and renews
-    /// leases, so that a snapshot has their keys.
-    fn is_last_copy(&self) -> bool {
-        self.cluster.drop_out.has_lost_files() && self.cx.is_leader()
-    }
+/// Whether this member has lost its files and still leads, because the others are no quorum. It keeps reading, and renews
+/// leases, so that a snapshot has their keys.
+fn is_last_copy(cx: &Context, condition: Condition) -> bool {
+    condition.has_lost_files && cx.is_leader()
+}
 
-    /// Proposes a write or a cleanup of a lock key. It is rejected whenever a client's write would be.
-    pub(super) fn propose_for_lock(&mut self, (proposal, command): (LockProposal, Command)) {
-        // Whether a key needs a cleanup depends on the result of its write, however late that comes.
-        let awaits_result = matches!(proposal, LockProposal::Write(_));
-        let proposer = Proposer::LockKeys(Box::new(proposal.clone()));
-        let error = self.condition().write_rejection().or_else(|| {
-            let proposals = &mut self.requests.proposals;
-            let queued = proposals.handle_request(&self.cx, proposer, command, awaits_result);
-            queued.err()
-        });
-        if let Some(error) = error {
-            self.handle_lock_result(proposal, Err(error));
-        }
-    }
-
-    pub(super) fn handle_lock_result(
-        &mut self,
-        proposal: LockProposal,
-        result: Result<CommandResponse, RequestError>,
-    ) {
-        if let Some(next) = self
-            .requests
-            .lock_keys
-            .handle_result(&mut self.cx, proposal, result)
-        {
-            self.propose_for_lock(next);
-        }
-    }
-
-    /// Rejects the reads that would have to wait for a stalled disk, so that their clients can try another member.
-    pub(super) fn reject_stalled_reads(&mut self) {
-        if self.expects_no_entries() {
-            self.requests
-                .read_index
-                .reject_reads(&mut self.cx, &UNAVAILABLE, true);
-        } else if self.storage.wal_stall.stops_replication(self.cx.now) && !self.cx.is_leader() {
-            self.requests
-                .read_index
-                .reject_reads(&mut self.cx, &UNAVAILABLE, false);
-        }
-    }
-
-    /// Whether this member cannot expect to hear of any new entry.
-    fn expects_no_entries(&self) -> bool {
-        self.cx.published.wal_stalled_for.is_some() && self.cx.leader().is_none()
-            || self.cx.published.condition.has_dropped_out && !self.is_last_copy()
-    }
+/// Whether this member cannot expect to hear of any new entry.
+fn expects_no_entries(cx: &Context) -> bool {
+    let condition = cx.published.condition;
+    cx.published.wal_stalled_for.is_some() && cx.leader().is_none()
+        || condition.has_dropped_out && !is_last_copy(cx, condition)
 }
 
 fn is_login(command: &Command) -> bool {

@@ -1,31 +1,35 @@
 //! Stops a member or marks it as corrupt, and answers the clients that are waiting.
 
+use std::time::Duration;
+
 use super::Member;
-use super::cluster::corruption_check::CorruptionChange;
+use super::integrity::corruption_check::CorruptionChange;
 use crate::api::error::RequestError;
 use crate::member::{Output, Report, Stop};
 
 impl Member {
-    /// Answers all waiting clients and stops participating in the cluster.
+    /// Answers all waiting clients and stops participating in the cluster. Only the first reason counts.
     pub(super) fn stop(&mut self, reason: Stop) {
-        let error = RequestError::Stopped;
-        self.is_stopped = true;
-        self.requests.proposals.close(&mut self.cx, &error);
-        self.requests.lock_keys.close(&mut self.cx, &error);
-        self.storage
-            .background_compaction
-            .close(&mut self.cx, &error);
-        self.storage.checkpoints.close(&mut self.cx, &error);
-        self.requests.read_index.close(&mut self.cx, &error);
-        self.requests.lease_requests.close(&mut self.cx, &error);
-        self.requests.membership_changes.close(&mut self.cx, &error);
-        self.requests.leader_transfer.close(&mut self.cx, &error);
-        self.cx.output(Output::Stop(reason));
+        if std::mem::replace(&mut self.is_stopped, true) {
+            return;
+        }
+        let (cx, error) = (&mut self.cx, RequestError::Stopped);
+        self.requests.close(cx, &error);
+        self.storage.background_compaction.close(cx, &error);
+        self.storage.checkpoints.close(cx, &error);
+        self.leadership.leader_transfer.close(cx, &error);
+        let is_fenced = matches!(reason, Stop::Fenced(_));
+        cx.output(Output::Stop(reason));
+        if is_fenced {
+            // Its process goes on, so its clients and its operator must see that it no longer serves.
+            self.publish(&self.cx.raft_status(Duration::ZERO), None);
+            self.membership.report(&mut self.cx, &[]);
+        }
     }
 
     /// Reports a change of the corruption status. A member that has become corrupt also rejects its waiting reads.
     pub(super) fn report_corruption(&mut self) {
-        match self.cluster.corruption_check.take_change() {
+        match self.integrity.corruption_check.take_change() {
             Some(CorruptionChange::Corrupt {
                 index,
                 by_majority,

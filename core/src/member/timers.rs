@@ -69,10 +69,7 @@ impl Member {
     /// The time of the next timeout, and the timer that causes it.
     pub fn next_timer(&self) -> Option<(Duration, Timer)> {
         if self.is_stopped {
-            let at = self.cluster.survey.deadline(&self.cx);
-            return at
-                .filter(|_| self.cluster.survey.has_yielded())
-                .zip(Some(Timer::Survey));
+            return None;
         }
         let timers = self.timers().into_iter();
         let set = timers.filter_map(|(timer, at)| Some((at?, timer)));
@@ -83,7 +80,7 @@ impl Member {
         let cx = &self.cx;
         let raft = cx.executor.next_deadline().map(|at| at.to_epoch());
         let raft_tasks = (!cx.executor.is_idle()).then_some(cx.now);
-        let condition = self.has_unpublished_condition().then_some(cx.now);
+        let condition = (self.condition() != cx.published.condition).then_some(cx.now);
         [
             (Timer::Raft, raft),
             (Timer::RaftTasks, raft_tasks),
@@ -92,8 +89,8 @@ impl Member {
                 Timer::ProposalForwarding,
                 self.requests.proposals.send_at(cx),
             ),
-            (Timer::CheckQuorum, self.cluster.check_quorum.deadline()),
-            (Timer::Election, self.cluster.election_timer.deadline(cx)),
+            (Timer::CheckQuorum, self.leadership.check_quorum.deadline()),
+            (Timer::Election, self.leadership.election_timer.deadline(cx)),
             (Timer::ReadIndex, self.requests.read_index.deadline(cx)),
             (
                 Timer::BackgroundCompaction,
@@ -110,38 +107,41 @@ impl Member {
             ),
             (
                 Timer::LeaderTransfer,
-                self.requests.leader_transfer.deadline(),
+                self.leadership.leader_transfer.deadline(),
             ),
             (
                 Timer::SnapshotInstall,
                 self.storage.snapshot_install.deadline(),
             ),
-            (Timer::SnapshotCheck, self.cluster.snapshot_check.deadline()),
+            (
+                Timer::SnapshotCheck,
+                self.integrity.snapshot_check.deadline(),
+            ),
             (
                 Timer::MemberDiscovery,
-                self.cluster.member_discovery.deadline(cx),
+                self.membership.member_discovery.deadline(cx),
             ),
             (
                 Timer::CorruptionCheck,
-                self.cluster.corruption_check.deadline(cx),
+                self.integrity.corruption_check.deadline(cx),
             ),
             (Timer::WalStall, self.storage.wal_stall.deadline(cx.now)),
-            (Timer::Attributes, self.cluster.attributes.deadline()),
+            (Timer::Attributes, self.membership.attributes.deadline()),
             (
                 Timer::LearnerPromotion,
-                self.cluster.learner_promotion.deadline(),
+                self.membership.learner_promotion.deadline(),
             ),
             (Timer::LockKeyCleanup, self.requests.lock_keys.deadline()),
             (Timer::Eviction, self.storage.eviction.deadline()),
             (Timer::Checkpoint, self.storage.checkpoints.deadline()),
-            (Timer::ValueRepair, self.storage.value_repair.deadline()),
-            (Timer::Reconciler, self.cluster.reconciler.deadline()),
-            (Timer::Survey, self.cluster.survey.deadline(cx)),
-            (Timer::CopyCheck, self.cluster.copy_check.deadline()),
-            (Timer::ApplyStall, self.cluster.drop_out.deadline(cx)),
+            (Timer::ValueRepair, self.integrity.value_repair.deadline()),
+            (Timer::Reconciler, self.membership.reconciler.deadline()),
+            (Timer::Survey, self.membership.survey.deadline(cx)),
+            (Timer::CopyCheck, self.integrity.copy_check.deadline()),
+            (Timer::ApplyStall, self.health.drop_out.deadline(cx)),
             (
                 Timer::Condition,
-                condition.or(self.cluster.availability.deadline(cx)),
+                condition.or(self.health.availability.deadline(cx)),
             ),
         ]
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::api::command::MemberAttributes;
-use crate::api::standing::Yielded;
+use crate::api::standing::Fence;
 use crate::mvcc::{INLINE_BYTES_MAX, Store};
 use crate::storage::checkpoint;
 use crate::storage::plan::Plan;
@@ -173,13 +173,11 @@ pub struct SurveyConfig {
     pub cluster_id: u64,
     /// The peer URLs that it advertises.
     pub peer_urls: Vec<String>,
-    /// The last `Stop::Yielded` on this data directory, unless it has been forced since.
-    pub yielded: Option<Yielded>,
+    /// The last `Stop::Fenced` on this data directory, unless an operator has lifted it.
+    pub fence: Option<Fence>,
     /// Whether its WAL has a directory of its own. No process starts with only one of the two, so it cannot replace itself
     /// after losing one.
     pub has_wal_dir: bool,
-    /// Whether this process was started with `--force-new-cluster`, whether or not that took effect.
-    pub has_force_flag: bool,
 }
 
 /// Decides which values a member keeps in memory. Members of one cluster may differ in it.

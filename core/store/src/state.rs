@@ -360,6 +360,7 @@ impl State {
         let is_changed = before.is_none_or(|it| it.member_list != list);
         self.cluster
             .update_desired_list(list, is_changed, &self.members, &self.non_voters);
+        self.cluster.count_voters(&self.members, &self.non_voters);
         self.cluster.raise_version(&self.members);
         self.update_limits();
         Ok(CommandResponse::MemberAnnounced)
@@ -369,10 +370,9 @@ impl State {
     fn begin_history(&mut self, history: &NewHistory) -> CommandResponse {
         self.cluster.history_id = history.id;
         self.cluster.add_fork(Fork::clone(&history.fork));
-        if history.fork.is_force() {
-            for attributes in Arc::make_mut(&mut self.members).values_mut() {
-                attributes.directory_id = 0;
-            }
+        self.cluster.has_had_majority = false;
+        for attributes in Arc::make_mut(&mut self.members).values_mut() {
+            attributes.directory_id = 0;
         }
         CommandResponse::HistoryBegun
     }
@@ -436,7 +436,7 @@ impl State {
     }
 
     /// Takes a current member, one of `ids`, off the list of removed members. This only happens to the survivor of
-    /// `--force-new-cluster`.
+    /// a force.
     pub fn readmit_members(&mut self, mut ids: impl Iterator<Item = u64>) {
         if let Some(id) = ids.find(|id| self.removed.contains(id)) {
             Arc::make_mut(&mut self.removed).remove(&id);

@@ -12,7 +12,7 @@ fn three(avoiders: &[usize]) -> (Cluster, [u64; 3]) {
     ids.sort_by_key(|id| Some(*id) != cluster.leader());
     for place in avoiders {
         let member = cluster.members.get_mut(&ids[*place]).expect("it runs");
-        member.config_mut().avoids_leadership = true;
+        member.inspect_mut().config_mut().avoids_leadership = true;
     }
     (cluster, ids)
 }

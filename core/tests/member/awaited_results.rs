@@ -34,7 +34,7 @@ fn a_write_that_a_later_leader_overwrites_gets_its_result() {
         Some(&Err(RequestError::DeadlineExceeded))
     );
     assert_eq!(cluster.claims(old), 0);
-    assert_eq!(cluster.members[&old].proposal_counts().0, 0);
+    assert_eq!(cluster.members[&old].inspect().proposal_counts().0, 0);
 }
 
 #[test]
@@ -94,5 +94,5 @@ fn a_write_whose_request_was_lost_times_out() {
     assert_eq!(cluster.leader(), Some(leader));
     assert_eq!(cluster.answers.get(&1), Some(&Err(RequestError::TimedOut)));
     assert_eq!(cluster.claims(follower), 0);
-    assert_eq!(cluster.members[&follower].proposal_counts().0, 0);
+    assert_eq!(cluster.members[&follower].inspect().proposal_counts().0, 0);
 }

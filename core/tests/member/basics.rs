@@ -23,12 +23,12 @@ fn a_restarted_member_has_every_acknowledged_write_and_continues_the_revisions()
     for token in 0..250 {
         cluster.put(1, token, &format!("k{token}"));
     }
-    let hash = cluster.members[&1].state_hash();
+    let hash = cluster.members[&1].inspect().state_hash();
     let published = cluster.members[&1].published().clone();
     cluster.members.remove(&1);
     cluster.start(1, 1, 1);
     assert_eq!(cluster.leader(), Some(1));
-    assert_eq!(cluster.members[&1].state_hash(), hash);
+    assert_eq!(cluster.members[&1].inspect().state_hash(), hash);
     assert!(cluster.members[&1].published().term > published.term);
     cluster.put(1, 1000, "after");
     assert_eq!(
@@ -133,7 +133,11 @@ fn a_cut_off_leader_is_replaced() {
 
     cluster.cut_off.clear();
     cluster.pass(Duration::from_secs(8));
-    let hashes: Vec<u64> = cluster.members.values().map(Member::state_hash).collect();
+    let hashes: Vec<u64> = cluster
+        .members
+        .values()
+        .map(|it| it.inspect().state_hash())
+        .collect();
     assert!(
         hashes.iter().all(|hash| *hash == hashes[0]),
         "members at one index hold one state: {hashes:x?}"
@@ -163,8 +167,8 @@ fn a_member_that_missed_more_than_the_log_holds_gets_a_snapshot() {
     assert_eq!(cluster.snapshots.len(), 1);
     assert_eq!(cluster.members[&behind].published().view.revision(), 1001);
     assert_eq!(
-        cluster.members[&behind].state_hash(),
-        cluster.members[&leader].state_hash()
+        cluster.members[&behind].inspect().state_hash(),
+        cluster.members[&leader].inspect().state_hash()
     );
 }
 
@@ -200,11 +204,11 @@ fn the_log_in_memory_is_bounded_in_bytes() {
         let command = Request::Put(put).into();
         cluster.handle(1, client::propose(vec![Proposal { token, command }]));
         assert!(
-            cluster.members[&1].log_bytes() < 12 << 20,
+            cluster.members[&1].inspect().log_bytes() < 12 << 20,
             "after {token} megabytes"
         );
     }
-    assert!(cluster.members[&1].log_bytes() > 0);
+    assert!(cluster.members[&1].inspect().log_bytes() > 0);
 }
 
 #[test]
@@ -244,7 +248,7 @@ fn attributes_are_proposed_only_with_a_leader_and_by_a_member_that_is_not_mute()
         cluster.pass(Duration::from_secs(5));
         let member = cluster.members.get_mut(&1).expect("it runs");
         assert_eq!(
-            member.would_publish_attributes(is_mute),
+            member.inspect_mut().would_publish_attributes(is_mute),
             proposes,
             "{size}, {is_mute}"
         );

@@ -67,6 +67,7 @@ fn a_leader_whose_followers_return_before_an_election_stays() {
     assert_eq!(cluster.answers.get(&1), None);
     // The links return just before a heartbeat. Otherwise it would race with the followers' next campaigns.
     let heartbeat = cluster.members[&leader]
+        .inspect()
         .deadline_of(Timer::CheckQuorum)
         .expect("it leads");
     cluster.pass(heartbeat - cluster.now - Duration::from_nanos(1));
@@ -342,8 +343,9 @@ fn a_message_with_an_impossible_term_is_dropped() {
 #[test]
 fn a_message_whose_entries_leave_a_gap_is_dropped() {
     let (mut cluster, leader, follower) = elected(3);
-    let vote = metrics::vote(cluster.members[&leader].raft());
+    let vote = metrics::vote(cluster.members[&leader].inspect().raft());
     let last = cluster.members[&follower]
+        .inspect()
         .shared_state()
         .borrow()
         .last_applied;

@@ -137,8 +137,8 @@ fn a_dropped_member_frees_its_state() {
     let mut cluster = Cluster::new(3);
     cluster.pass(Duration::from_secs(3));
     let member = cluster.members.remove(&1).expect("it runs");
-    let machine_data = Rc::downgrade(member.shared_state());
-    let outbox = Rc::downgrade(member.outbox());
+    let machine_data = Rc::downgrade(member.inspect().shared_state());
+    let outbox = Rc::downgrade(member.inspect().outbox());
     drop(member);
     assert!(machine_data.upgrade().is_none(), "its state");
     assert!(outbox.upgrade().is_none(), "its messages");
@@ -176,7 +176,9 @@ fn under_critical_pressure_puts_wait_only_for_a_checkpoint_that_pins_released_me
         cluster.manual_checkpoints = Some(leader);
         (0..30).for_each(|token| cluster.put(leader, token, "k"));
         let member = cluster.members.get_mut(&leader).expect("it runs");
-        member.set_released_bytes_min(released_bytes_min);
+        member
+            .inspect_mut()
+            .set_released_bytes_min(released_bytes_min);
         cluster.handle(leader, Input::MemoryPressure(MemoryPressure::Critical));
         cluster.pass(Duration::from_millis(500));
         cluster.put(leader, 30, "k");

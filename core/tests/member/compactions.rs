@@ -11,6 +11,7 @@ impl Cluster {
     /// Whether a member has removed all compacted records.
     fn is_compaction_done(&self, at: u64) -> bool {
         self.members[&at]
+            .inspect()
             .shared_state()
             .borrow()
             .state
@@ -40,7 +41,7 @@ fn a_physical_compaction_is_answered_when_the_background_compaction_is_done() {
         cluster.answers.get(&900),
         Some(Ok(CommandResponse::Compact { .. }))
     ));
-    cluster.members[&1].validate();
+    cluster.members[&1].inspect().validate();
 }
 
 #[test]
@@ -91,7 +92,7 @@ fn auto_compaction_removes_old_records_on_every_member() {
     for member in cluster.members.values() {
         let published = member.published();
         assert_eq!(published.view.compact_revision(), 101);
-        member.validate();
+        member.inspect().validate();
     }
     cluster.put(leader, 200, "k");
     cluster.pass(Duration::from_secs(1));
@@ -163,5 +164,5 @@ fn a_physical_compaction_waits_for_the_background_compaction_before_it() {
         cluster.answers.get(&2001),
         Some(Ok(CommandResponse::Compact { .. }))
     ));
-    cluster.members[&1].validate();
+    cluster.members[&1].inspect().validate();
 }

@@ -49,7 +49,7 @@ impl Cluster {
     }
 
     fn put_on_one_member(&mut self, id: u64) {
-        let mut machine_data = self.members[&id].shared_state().borrow_mut();
+        let mut machine_data = self.members[&id].inspect().shared_state().borrow_mut();
         let applied = machine_data.state.applied().expect("something was applied");
         let mut state = State::from_view(&machine_data.state.view(), applied - 1);
         state.apply(applied, &put_of(7)).expect("a put too many");
@@ -121,7 +121,10 @@ fn without_a_majority_a_follower_gives_way_to_its_leader_after_some_checks() {
     let third = (1..=3).find(|id| *id != leader && *id != wrong);
     cluster.cut_off = third.into_iter().collect();
     cluster.write_in_batches(leader, 1_000..1_600);
-    let interval = cluster.members[&wrong].config().comparison_interval;
+    let interval = cluster.members[&wrong]
+        .inspect()
+        .config()
+        .comparison_interval;
     let interval = interval.expect("states are compared");
     cluster.pass(interval * 2);
     assert_eq!(cluster.corrupt, [0_u64; 0], "the third may decide");
@@ -190,7 +193,11 @@ fn reordered_messages_do_no_harm() {
     }
     let acknowledged = cluster.answers.values().filter(|a| a.is_ok()).count();
     assert!(acknowledged > 4_900, "{acknowledged} of 5000");
-    let hashes: Vec<u64> = cluster.members.values().map(Member::state_hash).collect();
+    let hashes: Vec<u64> = cluster
+        .members
+        .values()
+        .map(|it| it.inspect().state_hash())
+        .collect();
     assert!(hashes.iter().all(|hash| *hash == hashes[0]), "{hashes:x?}");
     assert!(cluster.corrupt.is_empty());
 }
@@ -257,7 +264,7 @@ impl Cluster {
 
     /// Changes the state of one member, but not its digest.
     fn damage(&mut self, id: u64, change: impl FnOnce(&mut StateView)) {
-        let mut data = self.members[&id].shared_state().borrow_mut();
+        let mut data = self.members[&id].inspect().shared_state().borrow_mut();
         let mut view = data.state.view();
         change(&mut view);
         data.state = State::from_view(&view, data.applied().expect("something was applied"));
@@ -300,7 +307,7 @@ fn with_lagging_follower() -> (Cluster, [u64; 3]) {
     cluster.pass(Duration::from_secs(3));
     cluster.write_in_batches(leader, 2_000..3_000);
     let next = cluster.members[&lagging].published().applied + 1;
-    assert!(!cluster.members[&leader].log().holds(next));
+    assert!(!cluster.members[&leader].inspect().log().holds(next));
     (cluster, [leader, lagging, 6 - leader - lagging])
 }
 
@@ -321,7 +328,7 @@ fn the_snapshot_of_a_corrupt_leader_does_not_spread() {
     cluster.start(healthy, 3, 1);
     cluster.cut_off.clear();
     cluster.pass(Duration::from_secs(30));
-    let [one, other] = [lagging, healthy].map(|id| cluster.members[&id].state_hash());
+    let [one, other] = [lagging, healthy].map(|id| cluster.members[&id].inspect().state_hash());
     assert_eq!(one, other);
 }
 
@@ -351,7 +358,7 @@ fn a_leader_sends_its_snapshot_once_the_voter_that_differs_is_removed() {
         "{:?}",
         cluster.membership_answers
     );
-    let [one, other] = [leader, lagging].map(|id| cluster.members[&id].state_hash());
+    let [one, other] = [leader, lagging].map(|id| cluster.members[&id].inspect().state_hash());
     assert_eq!(one, other);
 }
 
@@ -424,7 +431,8 @@ fn outvote_while_one_lags(pick: impl Fn(u64, u64) -> u64) {
     cluster.reconnect_after_write(leader);
     cluster.pass(Duration::from_secs(30));
     assert!(!cluster.snapshots.is_empty());
-    let [one, other] = [followers[2], lagging].map(|id| cluster.members[&id].state_hash());
+    let [one, other] =
+        [followers[2], lagging].map(|id| cluster.members[&id].inspect().state_hash());
     assert_eq!(one, other);
     assert!(
         cluster.members[&wrong].published().condition.rejection() == Some(RequestError::Corrupt)

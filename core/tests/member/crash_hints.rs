@@ -131,7 +131,7 @@ fn a_hint_is_ignored_without_pre_vote_and_if_it_is_about_a_follower() {
     cluster
         .members
         .values_mut()
-        .for_each(|it| it.config_mut().pre_vote = false);
+        .for_each(|it| it.inspect_mut().config_mut().pre_vote = false);
     cluster.hint(&followers, leader);
     cluster.pass(MILLISECOND * 800);
     assert_eq!(cluster.newest_term(), term);

@@ -105,6 +105,10 @@ fn a_member_continues_if_its_leader_has_all_applied_entries() {
         cluster.pass(Duration::from_secs(3));
     }
     assert_eq!(cluster.diverged, [0_u64; 0]);
-    let hashes: Vec<u64> = cluster.members.values().map(Member::state_hash).collect();
+    let hashes: Vec<u64> = cluster
+        .members
+        .values()
+        .map(|it| it.inspect().state_hash())
+        .collect();
     assert!(hashes.iter().all(|hash| *hash == hashes[0]), "{hashes:x?}");
 }

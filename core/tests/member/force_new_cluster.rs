@@ -62,7 +62,7 @@ fn a_new_cluster_can_be_forced_without_any_log_entries() {
     }
 }
 
-/// A member that is told of its removal gives up its data in the state `auto`. Only its survey may decide that.
+/// A member that is told of its removal gives up its data in the state `auto`. Only its operator may decide that.
 #[test]
 fn the_members_that_a_force_has_left_neither_disturb_it_nor_hear_of_a_removal() {
     let mut cluster = Cluster::new(3);

@@ -195,7 +195,7 @@ fn a_change_without_a_response_times_out() {
     cluster.pass(Duration::from_millis(200));
     assert_eq!(cluster.membership_answers[&1], Err(RequestError::TimedOut));
     let member = &cluster.members[&follower];
-    assert_eq!(member.deadline_of(Timer::MembershipChange), None);
+    assert_eq!(member.inspect().deadline_of(Timer::MembershipChange), None);
 }
 
 #[test]
@@ -277,5 +277,5 @@ fn a_member_without_a_log_cannot_list_the_remaining_members() {
     };
     let joiner = Member::new(joiner, Recovered::default(), Duration::ZERO);
     let joiner = joiner.expect("nothing to recover");
-    assert!(!joiner.can_list_members_after(7));
+    assert!(!joiner.inspect().can_list_members_after(7));
 }

@@ -61,11 +61,15 @@ impl Cluster {
     }
 
     fn assert_agreed(&self, revision: i64) {
-        let hashes: Vec<u64> = self.members.values().map(Member::state_hash).collect();
+        let hashes: Vec<u64> = self
+            .members
+            .values()
+            .map(|it| it.inspect().state_hash())
+            .collect();
         assert!(hashes.iter().all(|hash| *hash == hashes[0]), "{hashes:x?}");
         for member in self.members.values() {
             assert_eq!(member.published().view.revision(), revision);
-            member.validate();
+            member.inspect().validate();
         }
     }
 }
@@ -118,7 +122,7 @@ fn a_checkpoint_in_the_middle_of_a_large_delete_is_of_the_state_before_it() {
     let (mut cluster, leader) = Cluster::deleting_in_pieces();
     cluster.delete_all(leader, 1000);
     cluster.pass(5 * PAUSE);
-    let machine_data = cluster.members[&leader].shared_state().borrow();
+    let machine_data = cluster.members[&leader].inspect().shared_state().borrow();
     let checkpoint = machine_data
         .checkpoint(metastore_core::config::ValueConfig::with_budget(0).plan())
         .expect("entries were applied");
@@ -156,6 +160,7 @@ fn background_compaction_pauses_during_a_large_delete() {
     for member in cluster.members.values() {
         assert!(
             member
+                .inspect()
                 .shared_state()
                 .borrow()
                 .state
@@ -199,6 +204,6 @@ fn a_transaction_of_many_ranges_skips_compacted_records() {
         cluster.pass(Duration::from_micros(100));
     }
     assert!(is_answered(&cluster));
-    let machine_data = cluster.members[&leader].shared_state().borrow();
+    let machine_data = cluster.members[&leader].inspect().shared_state().borrow();
     assert!(machine_data.state.kv().is_compaction_finished());
 }

@@ -37,7 +37,9 @@ fn a_learner_is_promoted_once_it_has_started() {
     assert!(learners(&cluster).is_empty());
     assert_eq!(cluster.promoted, [2]);
     assert_eq!(
-        cluster.members[&1].deadline_of(Timer::LearnerPromotion),
+        cluster.members[&1]
+            .inspect()
+            .deadline_of(Timer::LearnerPromotion),
         None
     );
 }
@@ -92,7 +94,10 @@ impl Cluster {
 
     /// Lets the member 2 report trouble to the leader 1 with every heartbeat for this long.
     fn pass_in_trouble(&mut self, time: Duration) {
-        let (end, heartbeat) = (self.now + time, self.members[&1].config().heartbeat);
+        let (end, heartbeat) = (
+            self.now + time,
+            self.members[&1].inspect().config().heartbeat,
+        );
         let notice = Notice {
             takes_entries: true,
             wants_snapshot: false,

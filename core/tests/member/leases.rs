@@ -94,7 +94,7 @@ fn a_lease_takes_its_keys_along_in_one_revision_when_its_time_is_over() {
         .map(|change| change.record.key().to_vec())
         .collect();
     assert_eq!(deleted, [b"a", b"b"], "in byte order");
-    cluster.members[&1].validate();
+    cluster.members[&1].inspect().validate();
 }
 
 #[test]
@@ -151,9 +151,9 @@ fn a_restart_keeps_leases_keys_and_what_long_ones_have_left() {
     cluster.grant(1, 1, 7, 100);
     cluster.put_leased(1, 2, "a", 7);
     cluster.pass(Duration::from_secs(70));
-    let hash = cluster.members[&1].state_hash();
+    let hash = cluster.members[&1].inspect().state_hash();
     cluster.restart(1, 1, 1);
-    assert_eq!(cluster.members[&1].state_hash(), hash);
+    assert_eq!(cluster.members[&1].inspect().state_hash(), hash);
     assert_eq!(
         cluster.remaining(1, 3, 7),
         Some(41),
@@ -169,7 +169,7 @@ fn a_restart_keeps_leases_keys_and_what_long_ones_have_left() {
     );
     cluster.pass(Duration::from_secs(102));
     assert!(cluster.keys(1).is_empty());
-    cluster.members[&1].validate();
+    cluster.members[&1].inspect().validate();
 }
 
 #[test]
@@ -193,10 +193,10 @@ fn a_checkpoint_keeps_leases_and_their_keys() {
         cluster.put(1, token, "b");
     }
     assert!(cluster.disks[&1].checkpoint.is_some());
-    let hash = cluster.members[&1].state_hash();
+    let hash = cluster.members[&1].inspect().state_hash();
     start(&mut cluster, 2);
-    assert_eq!(cluster.members[&1].state_hash(), hash);
-    cluster.members[&1].validate();
+    assert_eq!(cluster.members[&1].inspect().state_hash(), hash);
+    cluster.members[&1].inspect().validate();
     assert_eq!(cluster.remaining(1, 20, 7), Some(41));
     cluster.pass(Duration::from_secs(42));
     assert_eq!(cluster.keys(1), ["b"]);
@@ -486,7 +486,7 @@ fn many_responses_about_leases_do_not_delay_heartbeats() {
     cluster.grant(leader, 1, 7, 600);
     cluster.pass(Duration::from_millis(200));
     let sender = cluster.members.get_mut(&leader).expect("it runs");
-    sender.config_mut().limits.message_bytes = 300 << 10;
+    sender.inspect_mut().config_mut().limits.message_bytes = 300 << 10;
     let mut ask = |tokens: std::ops::Range<u64>| {
         let kind = LeaseRequestKind::TimeToLive(7);
         let requests = tokens.clone().map(|token| LeaseRequest { token, kind });

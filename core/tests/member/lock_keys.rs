@@ -36,7 +36,11 @@ impl Cluster {
     /// The value of the key when everything has settled. By then no member may remember any call.
     fn final_value(&mut self) -> Option<String> {
         self.pass(15 * SECOND);
-        assert!(self.members.values().all(|it| it.has_no_lock_calls()));
+        assert!(
+            self.members
+                .values()
+                .all(|it| it.inspect().has_no_lock_calls())
+        );
         let range = RangeRequest {
             key: b"n/0".to_vec(),
             ..RangeRequest::default()

@@ -71,13 +71,15 @@ impl Disk {
             ..
         } = self.recovered();
         let metadata = checkpoint.as_ref().map(|it| &*it.1);
-        let mut own = metastore_core::raft::standing_of(&log, metadata).expect("good metadata");
-        (own.member.id, own.member.peer_urls) = (id, vec![format!("http://127.0.0.1:{id}")]);
+        let lineage = metastore_core::raft::lineage_of(&log, metadata).expect("good metadata");
         let force = metastore_core::raft::Force {
-            own,
-            ..Default::default()
+            member_id: id,
+            peer_urls: vec![format!("http://127.0.0.1:{id}")],
+            has_given_urls: true,
         };
-        self.write(metastore_core::raft::force_new_cluster(&mut log, &force, 7));
+        self.write(metastore_core::raft::force_new_cluster(
+            &mut log, lineage, &force, 7,
+        ));
     }
 
     fn recovered(&self) -> Recovered {
@@ -302,7 +304,7 @@ impl Cluster {
             let directory = self
                 .members
                 .get(&from)
-                .map_or(from, |it| it.config().directory_id);
+                .map_or(from, |it| it.inspect().config().directory_id);
             match self.members.get_mut(&to) {
                 Some(member) if !lost => member.handle(
                     now,

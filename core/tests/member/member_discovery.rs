@@ -123,7 +123,9 @@ fn members_continue_after_a_forced_new_cluster_has_removed_them() {
     cluster.cut_off = vec![alone];
     for id in (1..=3).filter(|id| *id != alone) {
         let member = cluster.members.get_mut(&id).expect("it runs");
-        member.inject_discovery_reply(alone, &Reply::Removed);
+        member
+            .inspect_mut()
+            .inject_discovery_reply(alone, &Reply::Removed);
     }
     cluster.pass(Duration::from_secs(3));
     assert_eq!(cluster.removed, [0_u64; 0]);
@@ -237,7 +239,11 @@ fn replace_others_while_down(stay: usize) {
     cluster.pass(Duration::from_secs(12));
     cluster.assert_serves(1);
     cluster.pass(Duration::from_secs(1));
-    let hashes: Vec<u64> = cluster.members.values().map(Member::state_hash).collect();
+    let hashes: Vec<u64> = cluster
+        .members
+        .values()
+        .map(|it| it.inspect().state_hash())
+        .collect();
     assert_eq!(hashes.len(), 3);
     assert!(hashes.iter().all(|hash| *hash == hashes[0]), "{hashes:x?}");
     assert_eq!(cluster.removed, [0_u64; 0]);

@@ -90,15 +90,19 @@ impl Cluster {
 
     fn voters(&self) -> Vec<u64> {
         let leader = self.leader().expect("a leader");
-        self.members[&leader].raft().voter_ids().collect()
+        self.members[&leader].inspect().raft().voter_ids().collect()
     }
 
     fn assert_all_agree(&mut self) {
         self.pass(Duration::from_secs(3));
-        let hashes: Vec<u64> = self.members.values().map(Member::state_hash).collect();
+        let hashes: Vec<u64> = self
+            .members
+            .values()
+            .map(|it| it.inspect().state_hash())
+            .collect();
         assert!(hashes.iter().all(|hash| *hash == hashes[0]), "{hashes:x?}");
         for member in self.members.values() {
-            member.validate();
+            member.inspect().validate();
         }
         assert!(self.corrupt.is_empty());
     }
@@ -138,6 +142,7 @@ fn a_cluster_grows_to_five_and_shrinks_to_one_while_clients_write() {
     assert_eq!(cluster.voters(), [leader]);
     assert_eq!(cluster.members[&leader].published().members.len(), 1);
     let names = cluster.members[&leader]
+        .inspect()
         .shared_state()
         .borrow()
         .state
@@ -309,6 +314,7 @@ fn removed_ids_survive_restarts_and_snapshots() {
     for member in cluster.members.values() {
         assert!(
             member
+                .inspect()
                 .shared_state()
                 .borrow()
                 .state
@@ -487,14 +493,14 @@ fn a_leader_that_was_removed_while_it_was_down_is_not_elected_again() {
     cluster.change(leader, 1, MembershipChange::Remove { id: leader });
     // The leader stops once the voter knows that the removal is committed, before it hands over.
     let knows = |cluster: &Cluster| {
-        let machine_data = cluster.members[&voter].shared_state().borrow();
+        let machine_data = cluster.members[&voter].inspect().shared_state().borrow();
         machine_data.state.removed().contains(&leader)
     };
     while !knows(&cluster) {
         cluster.pass(Duration::from_millis(1));
     }
     assert_eq!(
-        metrics::leader(cluster.members[&voter].raft()),
+        metrics::leader(cluster.members[&voter].inspect().raft()),
         Some(leader)
     );
     // The voter does not stand for election yet and still follows the old leader. That one has its own removal in its log

@@ -42,7 +42,7 @@ impl Cluster {
     }
 
     pub(super) fn shake_hands(&mut self, from: u64, to: u64) {
-        let directory = self.members[&from].config().directory_id;
+        let directory = self.members[&from].inspect().config().directory_id;
         let known = self.disks[&from].directories.clone();
         self.handle(
             to,
@@ -50,7 +50,7 @@ impl Cluster {
                 from,
                 directory,
                 known,
-                version: self.members[&from].config().version,
+                version: self.members[&from].inspect().config().version,
             },
         );
     }
@@ -266,7 +266,7 @@ fn the_claim_that_a_member_had_another_directory_outlasts_other_handshakes() {
         cluster.handle(1, handshake);
     }
     let member = &cluster.members[&1];
-    let claim = member.directory_claim_of(2);
+    let claim = member.inspect().directory_claim_of(2);
     assert!(matches!(claim, Some(Stop::LostDirectory { known: 99, .. })));
 }
 
@@ -290,8 +290,10 @@ fn a_member_that_has_had_peers_ignores_the_claim_of_a_stranger() {
             version: VERSION,
         };
         cluster.handle(leader, handshake);
-        let member = cluster.members.get_mut(&leader).expect("it runs");
-        member.inject_serving_peer(9);
+        assert_eq!(
+            cluster.members[&leader].inspect().directory_claim_of(9),
+            None
+        );
         cluster.settle();
         assert_eq!(cluster.lost_directory, [0_u64; 0]);
     }

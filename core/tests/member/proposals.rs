@@ -434,7 +434,9 @@ fn a_proposal_is_appended_only_in_the_term_of_its_request() {
     // As if this member had been elected again after it had accepted the request.
     let term = member.published().term - 1;
     let command: Command = Request::Put(PutRequest::default()).into();
-    member.inject_forwarded_proposal((follower, 1), term, (7, command));
+    member
+        .inspect_mut()
+        .inject_forwarded_proposal((follower, 1), term, (7, command));
     member.handle(now, Input::Tick);
     cluster.drain(leader);
     let ends = cluster

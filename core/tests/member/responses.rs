@@ -114,7 +114,7 @@ fn the_response_of_an_entry_in_a_snapshot_is_unknown() {
     };
     cluster.handle(follower, from_peer(leader, message));
     assert_eq!(cluster.answers.get(&1), Some(&Err(RequestError::TimedOut)));
-    assert_eq!(cluster.members[&follower].proposal_counts().0, 0);
+    assert_eq!(cluster.members[&follower].inspect().proposal_counts().0, 0);
 }
 
 #[test]
@@ -143,7 +143,7 @@ fn applied_proposals_are_forgotten_once_their_clients_have_timed_out() {
         cluster.pass(Duration::from_secs(8));
     }
     assert!(cluster.answers.values().all(|answer| answer.is_err()));
-    let (_, kept) = cluster.members[&follower].proposal_counts();
+    let (_, kept) = cluster.members[&follower].inspect().proposal_counts();
     assert!(kept < 66_000, "{kept}");
 }
 

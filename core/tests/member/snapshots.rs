@@ -41,8 +41,11 @@ impl Cluster {
             self.members[&a].published().view.revision(),
             self.members[&b].published().view.revision()
         );
-        assert_eq!(self.members[&a].state_hash(), self.members[&b].state_hash());
-        self.members[&a].validate();
+        assert_eq!(
+            self.members[&a].inspect().state_hash(),
+            self.members[&b].inspect().state_hash()
+        );
+        self.members[&a].inspect().validate();
         assert!(self.corrupt.is_empty());
     }
 }
@@ -122,13 +125,13 @@ fn an_interrupted_transfer_leaves_nothing_behind_and_the_next_one_succeeds() {
     cluster.pass(Duration::from_secs(1));
     cluster.deliver_chunk();
     cluster.deliver_chunk();
-    assert!(cluster.members[&behind].is_receiving_snapshot());
-    let before = cluster.members[&behind].state_hash();
+    assert!(cluster.members[&behind].inspect().is_receiving_snapshot());
+    let before = cluster.members[&behind].inspect().state_hash();
     cluster.cut_off = vec![behind];
     cluster.waiting_chunks.clear();
     cluster.pass(Duration::from_secs(40));
-    assert!(!cluster.members[&behind].is_receiving_snapshot());
-    assert_eq!(cluster.members[&behind].state_hash(), before);
+    assert!(!cluster.members[&behind].inspect().is_receiving_snapshot());
+    assert_eq!(cluster.members[&behind].inspect().state_hash(), before);
     cluster.slow = false;
     cluster.waiting_chunks.clear();
     cluster.cut_off.clear();
@@ -157,11 +160,11 @@ fn a_restart_after_an_installed_snapshot_has_it() {
     cluster.leave_behind(leader, 0..2_000);
     cluster.cut_off.clear();
     cluster.pass(Duration::from_secs(4));
-    let hash = cluster.members[&behind].state_hash();
+    let hash = cluster.members[&behind].inspect().state_hash();
     cluster.members.remove(&behind);
     cluster.start(behind, 3, 1);
     cluster.pass(Duration::from_secs(4));
-    assert_eq!(cluster.members[&behind].state_hash(), hash);
+    assert_eq!(cluster.members[&behind].inspect().state_hash(), hash);
     cluster.assert_equal(behind, leader);
 }
 
@@ -310,9 +313,9 @@ fn a_requested_snapshot_ends_when_its_receiver_is_removed() {
     // A sender waits for the answer to its last chunk for as long as an installation may take.
     cluster.lost_snapshot_replies = usize::MAX;
     let sender = &cluster.members[&leader];
-    sender.send_snapshot_unasked(receiver);
+    sender.inspect().send_snapshot_unasked(receiver);
     cluster.pass(Duration::from_secs(10));
-    let keeps_log = |cluster: &Cluster| cluster.members[&leader].keeps_log_for(receiver);
+    let keeps_log = |cluster: &Cluster| cluster.members[&leader].inspect().keeps_log_for(receiver);
     assert!(keeps_log(&cluster));
     cluster.change(leader, 9, MembershipChange::Remove { id: receiver });
     cluster.pass(Duration::from_secs(20));

@@ -16,7 +16,12 @@ impl Cluster {
     /// Stops or restarts each member that is to run another release, and returns the cluster version that results.
     fn run_releases(&mut self, releases: [Option<u32>; 3]) -> Option<u32> {
         for (id, release) in (1..).zip(releases) {
-            if self.members.get(&id).map(|it| it.config().version) != release {
+            if self
+                .members
+                .get(&id)
+                .map(|it| it.inspect().config().version)
+                != release
+            {
                 self.members.remove(&id);
             }
         }

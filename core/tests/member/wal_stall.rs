@@ -7,7 +7,7 @@ use super::*;
 fn timers_fire_while_every_request_is_rejected() {
     let mut cluster = Cluster::new(1);
     let mut member = cluster.members.remove(&1).expect("it has started");
-    let timeout = member.config().request_timeout;
+    let timeout = member.inspect().config().request_timeout;
     for (token, waited) in [(1, Duration::ZERO), (2, timeout)] {
         let command = Request::Put(PutRequest::default()).into();
         member.handle(

@@ -15,6 +15,7 @@ mod list;
 mod migrate;
 mod prune;
 mod quota;
+mod recovery;
 mod restore;
 mod save;
 mod snapshot_status;
@@ -44,6 +45,8 @@ enum Command {
     Snapshot(Snapshot),
     Migrate(migrate::Migrate),
     Check(check::Check),
+    ForceNewCluster(recovery::ForceNewCluster),
+    Unfence(recovery::Unfence),
     Status(health::Health),
     Top(top::Top),
     Console(console::Console),
@@ -105,6 +108,8 @@ pub(crate) fn run() -> Result<()> {
             Command::Snapshot(Snapshot::Status(it)) => it.run(),
             Command::Migrate(it) => it.run().await,
             Command::Check(it) => it.run(),
+            Command::ForceNewCluster(it) => it.run(),
+            Command::Unfence(it) => it.run(),
             Command::Status(it) => it.run().await,
             Command::ChartHook(it) => it.run().await,
             Command::Top(it) => it.run().await,

@@ -8,8 +8,9 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use futures_util::future::join_all;
+use metastore_core::api::join;
 use metastore_core::conversion::{Answer, Decision, EtcdMember, Offer, Prepared, decide};
 use metastore_disk::data_dir::etcd::EtcdDir;
 use metastore_server::config::Config;
@@ -89,6 +90,7 @@ fn prepare(config: &Config, dir: &EtcdDir) -> Result<Arc<Source>> {
             },
             dir.checkpoint(),
         )?;
+        check_left_members(&source, &peers).await?;
         Rounds {
             dir,
             source: &source,
@@ -100,6 +102,27 @@ fn prepare(config: &Config, dir: &EtcdDir) -> Result<Arc<Source>> {
         .await
     })??;
     Ok(source)
+}
+
+/// etcd stops when it reaches a member that was forced out of its cluster, but it cannot understand one that runs MetaStore.
+async fn check_left_members(source: &Source, peers: &ConversionPeers) -> Result<()> {
+    let serving = join::Answer::Etcd {
+        cluster_id: source.offer.cluster_id,
+        serves: true,
+    };
+    let left = source.fork.iter().flat_map(|it| &it.left);
+    for (member, answer) in
+        join_all(left.map(async |it| (it, peers.who_is_at(&it.peer_urls).await))).await
+    {
+        ensure!(
+            answer.as_ref() != Some(&serving),
+            "--force-new-cluster: etcd still has a quorum at {}, so there would be two clusters. To convert the cluster, stop \
+             all members and start MetaStore on each without that flag. To go on with this member alone, stop the others first. \
+             For a drill, restore a snapshot instead",
+            member.peer_urls.join(",")
+        );
+    }
+    Ok(())
 }
 
 fn is_intact(dir: &EtcdDir, prepared: &Prepared) -> bool {
@@ -174,9 +197,7 @@ impl Rounds<'_> {
     }
 
     async fn build(&self) -> Result<()> {
-        tracing::info!(
-            "all members are present, and this one has the newest log; building the first checkpoint"
-        );
+        tracing::info!("this member has the newest log; building the first checkpoint");
         self.peers.offer.borrow_mut().prepared = None;
         let (source, file, path) = (
             Arc::clone(self.source),
@@ -231,7 +252,7 @@ impl Rounds<'_> {
         self.dir.prepare(&offer)?;
         self.peers.offer.replace(offer);
         tracing::info!(
-            "stored the first checkpoint; the conversion completes once all members have it"
+            "stored the first checkpoint; the conversion completes once all members have it, or a quorum after a restore"
         );
         Ok(())
     }

@@ -27,15 +27,15 @@ use metastore_allocator::{Allocator, allow_huge_pages, avoid_huge_pages};
 use metastore_server::config::{
     self, Action, Config, ConfigError, LogConfig, LogFormat, LogLevel, LogOutput, Startup,
 };
-use metastore_server::server::{Owner, Server, StartError, Stopped};
+use metastore_server::server::{Server, StartError, Stopped};
 use metastore_server::{logging, notify, signals};
 use nix::sys::signal::{SigSet, Signal};
 
 #[global_allocator]
 static ALLOCATOR: Allocator = Allocator;
 
-/// The variable in which a process tells its successor the member id that it has given up, and the id of the cluster to join.
-const RETIRED: &str = "_METASTORE_RETIRED_MEMBER";
+/// The variable that marks a process which has replaced an earlier one with the same command line.
+const RESTARTED: &str = "_METASTORE_RESTARTED";
 
 fn main() -> ExitCode {
     avoid_huge_pages();
@@ -148,19 +148,17 @@ fn serve(mut config: Config, warnings: &[String]) -> Result<()> {
     for warning in warnings {
         tracing::warn!("{warning}");
     }
-    let retired = env::var(RETIRED).ok().and_then(|it| parse_retired(&it));
-    config.has_resumed = env::var_os(RETIRED).is_some_and(|it| it.is_empty());
-    let server = match Server::start(&mut config, retired, etcd_data::convert) {
-        Err(StartError::Rejoins(it)) => return rejoin(it),
-        Err(StartError::Resumes) => return resume(),
+    // The operator has given that flag for one start.
+    config.force_new_cluster &= env::var_os(RESTARTED).is_none();
+    let server = match Server::start(&mut config, etcd_data::convert) {
+        Err(StartError::Restarts) => return restart(),
         started => started.map_err(without_sources)?,
     };
     let listeners = config.listen_client_urls.len() + config.listen_client_http_urls.len();
     server.when_ready(move || report_ready(listeners));
     report_listeners(&config);
     match server.run() {
-        Stopped::Rejoins(it) => rejoin(it),
-        Stopped::Resumes => resume(),
+        Stopped::Restarts => restart(),
         Stopped::Signal(signal) => {
             logging::flush();
             if let Err(error) = signals::end_by(signal) {
@@ -179,42 +177,12 @@ fn serve(mut config: Config, warnings: &[String]) -> Result<()> {
 }
 
 /// Replaces this process with a new one, which frees all threads, files and memory of the member.
-fn rejoin(
-    Owner {
-        cluster_id,
-        member_id,
-        is_removed,
-    }: Owner,
-) -> Result<()> {
-    tracing::warn!(
-        member_id = format!("{member_id:x}"),
-        "giving up this member id; restarting to rejoin under a new one once this member is listed"
-    );
+fn restart() -> Result<()> {
     // The successor would take the setting for the operator's.
     allow_huge_pages();
     logging::flush();
-    let Err(error) =
-        restart::with_variable(RETIRED, &format!("{member_id} {cluster_id} {is_removed}"));
-    Err(error).context(
-        "cannot restart this binary; move the data directory aside and start the member again",
-    )
-}
-
-/// Like [`rejoin`], for a member that keeps its id and its data.
-fn resume() -> Result<()> {
-    allow_huge_pages();
-    logging::flush();
-    let Err(error) = restart::with_variable(RETIRED, "");
+    let Err(error) = restart::with_variable(RESTARTED, "1");
     Err(error).context("cannot restart this binary; start the member again")
-}
-
-fn parse_retired(text: &str) -> Option<Owner> {
-    let mut words = text.split(' ');
-    Some(Owner {
-        member_id: words.next()?.parse().ok()?,
-        cluster_id: words.next()?.parse().ok()?,
-        is_removed: words.next() == Some("true"),
-    })
 }
 
 /// The messages of the server's errors include their causes, which anyhow would print a second time.

@@ -19,7 +19,7 @@ pub mod layout;
 mod replacement;
 #[cfg(test)]
 mod tests;
-pub mod yielded;
+pub mod withdrawal;
 
 /// A data directory that is locked by this process until the value is dropped.
 ///
@@ -34,7 +34,8 @@ pub mod yielded;
 ///            member/snap/db a marker that stops etcd, and shows installers a member with data
 ///            etcd-*/        the files of the etcd member that this one was converted from
 ///            joining        the id under which a process is asking to join
-///            yielded        the cluster to which the member has yielded, if it has
+///            fenced         the cluster that has fenced the member, if one has
+///            retired        the id of the member, if it has given that up
 ///            replaced-*/    the files of a former member, which are never read or deleted
 /// ```
 #[derive(Debug)]
@@ -441,7 +442,7 @@ impl<F: Files> DataDir<F> {
         }
         self.forget_wiped()?;
         // A former owner may have had the same id.
-        self.forget_yielded()?;
+        self.forget_withdrawal()?;
         let path = self.member_dir().join(IDENTITY);
         let text = serde_json::to_vec_pretty(&identity).expect("two numbers and a string are JSON");
         write_atomically(files, &path, &text).map_err(|error| failed("write", &path, error))?;

@@ -6,11 +6,10 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::{io, panic, thread};
 
-use metastore_core::api::standing::Standing;
 use metastore_core::member::Recovered;
 use metastore_core::mvcc::Store;
 use metastore_core::raft::layout;
-use metastore_core::raft::{self, Force, RecoveredLog, force_new_cluster};
+use metastore_core::raft::{self, Force, Lineage, RecoveredLog, force_new_cluster};
 use metastore_core::state::checkpoint::BadMetadata;
 use metastore_core::storage::checkpoint::{self};
 use metastore_core::storage::codec::DecodeError;
@@ -50,23 +49,19 @@ impl<F: Files> OpenedData<F> {
         raft::restored_members(&self.recovered.log, &self.recovered.checkpoint.as_ref()?.1)
     }
 
-    /// See [`raft::standing_of`].
-    pub fn standing(&self) -> Result<Standing, BadMetadata> {
+    /// See [`raft::lineage_of`].
+    pub fn lineage(&self) -> Result<Lineage, BadMetadata> {
         let metadata = self.recovered.checkpoint.as_ref().map(|it| &*it.1);
-        raft::standing_of(&self.recovered.log, metadata)
+        raft::lineage_of(&self.recovered.log, metadata)
     }
 
     /// Durably makes this member the only member of its cluster.
     pub fn force_new_cluster(&mut self, force: &Force) -> Result<(), RecoveryError> {
-        let (log, history_id) = (&mut self.recovered.log, self.wal.files().nonce().max(1));
-        for record in force_new_cluster(log, force, history_id) {
+        let (lineage, history_id) = (self.lineage()?, self.wal.files().nonce().max(1));
+        for record in force_new_cluster(&mut self.recovered.log, lineage, force, history_id) {
             self.wal.push(record)?;
         }
         self.wal.commit()?;
-        tracing::warn!(
-            member_id = format!("{:x}", force.own.member.id),
-            "forced a new cluster with this member as its only member; remove --force-new-cluster before the next start"
-        );
         Ok(())
     }
 }
@@ -124,6 +119,9 @@ pub enum RecoveryError {
         /// See [`StoreOptions::index_bytes_max`].
         available: u64,
     },
+    /// The metadata of the checkpoint cannot be decoded.
+    #[error(transparent)]
+    Metadata(#[from] BadMetadata),
     /// The WAL records are intact but cannot be decoded.
     #[error("{path}: {what}; the WAL is damaged or was written by another release")]
     Malformed {

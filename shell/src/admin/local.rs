@@ -106,7 +106,7 @@ fn status(admin: &AdminState) -> MemberStatus {
             false => 0,
         },
         process_id: process_id(),
-        has_yielded: published.condition.has_yielded,
+        is_fenced: published.condition.is_fenced,
         has_damaged_values: published.view.files().has_known_damage(),
         is_disk_stalled: published.wal_stalled_for.is_some(),
         is_corrupt: admin.context.alarms().iter().any(|it| {

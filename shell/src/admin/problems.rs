@@ -27,10 +27,10 @@ pub(super) fn find(overview: &OverviewResponse) -> Vec<Problem> {
     let members = &overview.members;
     let mut all = Vec::from_iter(members.iter().flat_map(|it| &it.problems).cloned());
     let own_id = overview.header.map(|it| it.member_id);
-    // The cluster of a member that has yielded is abandoned, so advice on its repair would mislead.
+    // The cluster of a member that is fenced is abandoned, so advice on its repair would mislead.
     if members
         .iter()
-        .any(|it| it.has_yielded && Some(it.id) == own_id)
+        .any(|it| it.is_fenced && Some(it.id) == own_id)
     {
         return all;
     }
@@ -71,7 +71,7 @@ fn critical(what: impl Into<String>, remedy: impl Into<String>) -> Problem {
 fn of_histories(members: &[MemberStatus]) -> Option<Problem> {
     let mut known = members
         .iter()
-        .filter(|it| it.history_id != 0 && !it.has_yielded);
+        .filter(|it| it.history_id != 0 && !it.is_fenced);
     let one = known.next()?;
     let other = known.find(|it| it.history_id != one.history_id)?;
     Some(critical(
@@ -79,16 +79,16 @@ fn of_histories(members: &[MemberStatus]) -> Option<Problem> {
             "{} and {} have different histories, so they do not serve the same data.",
             one.name, other.name
         ),
-        "One of them was started with `--force-new-cluster`, or on other data. Stop the members whose history you do not want, save their writes with `metastore snapshot export`, move their data directories aside, and add them again.",
+        "One of them was forced, or started on other data. Stop the members whose history you do not want, save their writes with `metastore snapshot export`, move their data directories aside, and add them again.",
     ))
 }
 
 /// A member on an old volume can lead the cluster as it once was, under the same ids.
 fn of_leaders(members: &[MemberStatus]) -> Option<Problem> {
     // A member whose disk hangs cannot record its successor.
-    let mut leaders = members.iter().filter(|it| {
-        it.leader == it.id && !it.has_yielded && !it.is_disk_stalled && !it.has_trouble
-    });
+    let mut leaders = members
+        .iter()
+        .filter(|it| it.leader == it.id && !it.is_fenced && !it.is_disk_stalled && !it.has_trouble);
     let (one, other) = (leaders.next()?, leaders.next()?);
     Some(critical(
         format!("{} and {} both act as the leader.", one.name, other.name),
@@ -108,7 +108,7 @@ fn of_quorum(members: &[MemberStatus]) -> Option<Problem> {
             format!(
                 "This member reaches {reached} of {count} voters, and a quorum needs {needed}. Its writes and linearizable reads fail."
             ),
-            "Start the other members, or check the network between the members. If they are lost permanently, restart the survivor with the highest revision once with `--force-new-cluster`. In the state `auto`, list only that member for that start.",
+            "Start the other members, or check the network between the members. If they are lost permanently, stop all survivors, run `metastore force-new-cluster` on the data directory of the one with the highest revision, and start only that one. In the state `auto` it serves once a majority of its list has joined it, so start the others on empty directories, or list only that member.",
         ));
     }
     members.iter().all(|it| it.leader == 0).then(|| {
@@ -184,7 +184,7 @@ fn of_member(member: &MemberStatus, overview: &OverviewResponse) -> Option<Probl
         )
     } else if !member.error.is_empty() {
         of_silent_member(member, overview)
-    } else if !member.error.is_empty() || member.has_yielded || member.has_trouble {
+    } else if !member.error.is_empty() || member.is_fenced || member.has_trouble {
         return None;
     } else if member.is_disk_stalled {
         critical(
@@ -274,7 +274,7 @@ fn of_desired_members(overview: &OverviewResponse) -> Vec<Problem> {
     let missing = missing.map(|name| {
         warning(
             format!("{name} is listed, but has not joined."),
-            "Start it. If it is running, its log says what it is waiting for, or that it has yielded.",
+            "Start it. If it is running, its log says what it is waiting for, or that it is fenced.",
         )
     });
     let unlisted = members

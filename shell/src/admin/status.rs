@@ -43,7 +43,7 @@ pub(super) async fn of_all(admin: &AdminState) -> Result<Vec<MemberStatus>, Stat
 
 /// Whether a member has answered, and knows of nothing that would keep it from applying entries.
 fn is_sound(member: &MemberStatus) -> bool {
-    member.error.is_empty() && !member.has_trouble && !member.has_yielded && !member.is_disk_stalled
+    member.error.is_empty() && !member.has_trouble && !member.is_fenced && !member.is_disk_stalled
 }
 
 async fn fetch(admin: &AdminState) -> Result<Vec<MemberStatus>, Status> {

@@ -133,7 +133,7 @@ impl Context {
     pub(crate) fn has_joined(&self, published: &Published) -> bool {
         let is_named = |it: &MemberInfo| it.id == self.ids.member_id && !it.name.is_empty();
         // A restored member may yield before that, and its state is complete.
-        published.condition.has_yielded || published.committed_members.iter().any(is_named)
+        published.condition.is_fenced || published.committed_members.iter().any(is_named)
     }
 
     /// Whether this member is a learner.

@@ -12,10 +12,10 @@ use metastore_disk::data_dir::BACKUP_BOOKMARK;
 use metastore_disk::files::{Files, RealFiles, write_atomically};
 use prost::Message;
 
-pub(super) struct BookmarkFile(PathBuf);
+pub(crate) struct BookmarkFile(PathBuf);
 
 impl BookmarkFile {
-    pub(super) fn in_dir(wal_dir: &Path) -> Self {
+    pub(crate) fn in_dir(wal_dir: &Path) -> Self {
         Self(wal_dir.join(BACKUP_BOOKMARK))
     }
 
@@ -35,7 +35,7 @@ impl BookmarkFile {
             .with_context(|| format!("cannot write {}", self.0.display()))
     }
 
-    pub(super) fn remove(&self) -> Result<()> {
+    pub(crate) fn remove(&self) -> Result<()> {
         match fs::remove_file(&self.0) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
             removed => removed

@@ -4,19 +4,21 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use metastore_core::api::history::Address;
+use metastore_core::api::join::{Answer, Question};
 use metastore_core::api::response::MemberInfo;
-use metastore_core::api::standing::Yielded;
+use metastore_core::api::standing::Fence;
 use metastore_disk::data_dir::MemberIdentity;
 
 use super::ids::{self, ClusterIds};
 use super::peer_urls::{DNS_TIMEOUT, Resolver, check_advertised};
 use crate::config::{ClusterState, Config, ConfigError, Url};
 use crate::peers::Dialer;
-use crate::peers::discovery::{self, DiscoveredCluster, DiscoveryTimeout};
 use crate::peers::etcd_peer::IS_ETCD;
+use crate::peers::join;
+use crate::peers::local_task::block_on;
 
 /// What a member knows before it has read its raft log.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -30,10 +32,8 @@ pub(crate) struct Bootstrap {
     pub(crate) recovered_members: Vec<Address>,
     /// See [`own_urls`](super::peer_urls::own_urls).
     pub(crate) peer_urls: Vec<String>,
-    /// Why an earlier process has yielded on these data.
-    pub(crate) yielded: Option<Yielded>,
-    /// Whether this process has data and `--force-new-cluster`, even if it ignores that flag.
-    pub(crate) has_force_flag: bool,
+    /// Why an earlier process was fenced on these data.
+    pub(crate) fence: Option<Fence>,
 }
 
 /// Why the member's identity cannot be determined. Each error is displayed as one line that says what to change.
@@ -106,16 +106,37 @@ pub(crate) fn after_lost_data(id: u64) -> String {
 
 /// How long a founding member asks the other initial members whether the cluster is new. Members that start together do
 /// not respond to each other: they listen, and serve only when they know who they are.
-const INITIAL_MEMBERS_TIMEOUT: DiscoveryTimeout = DiscoveryTimeout {
-    total: Duration::from_millis(500),
-    after_first: Duration::from_millis(500),
+const INITIAL_MEMBERS_TIMEOUT: Timeout = Timeout {
+    retries: PATIENCE,
+    silence: PATIENCE,
 };
 
-/// How long a joining member asks the members of its cluster.
-const MEMBERS_TIMEOUT: DiscoveryTimeout = DiscoveryTimeout {
-    total: Duration::from_secs(5),
-    after_first: Duration::from_millis(500),
+/// How long a joining member asks the members of its cluster. One that is replaying its log answers only afterwards.
+const MEMBERS_TIMEOUT: Timeout = Timeout {
+    retries: Duration::from_secs(5),
+    silence: join::ROUND_TIMEOUT,
 };
+
+/// How long to keep waiting after the first answer, because other members may have a newer list.
+const PATIENCE: Duration = Duration::from_millis(500);
+
+/// The pause before the question is repeated: members that start together do not listen at the same moment.
+const RETRY_PAUSE: Duration = Duration::from_millis(50);
+
+#[derive(Clone, Copy)]
+struct Timeout {
+    /// For how long calls that fail are repeated.
+    retries: Duration,
+    /// How long a call may take.
+    silence: Duration,
+}
+
+/// The cluster as one of its members describes it.
+#[derive(Debug, Clone)]
+struct DiscoveredCluster {
+    cluster_id: u64,
+    members: Vec<MemberInfo>,
+}
 
 /// Determines the member's identity. `stored` is the identity in its data directory, if it has one. In the state `auto`
 /// it may also be the one with which the member has just joined.
@@ -174,8 +195,7 @@ impl Bootstrap {
             known_members: Arc::new([]),
             recovered_members: Vec::new(),
             peer_urls: Vec::new(),
-            yielded: None,
-            has_force_flag: false,
+            fence: None,
         }
     }
 
@@ -222,8 +242,8 @@ impl Bootstrap {
         }
         if config.initial_cluster_state != ClusterState::New {
             let others = other_peer_urls(config);
-            let results = discovery::discover(&others, dialer, MEMBERS_TIMEOUT).unwrap_or_default();
-            let mut clusters = results.into_iter().flatten();
+            let found = discover(&others, dialer, MEMBERS_TIMEOUT);
+            let mut clusters = found.into_iter().flat_map(|(clusters, _)| clusters);
             let own = |it: &DiscoveredCluster| it.cluster_id == self.identity.cluster_id;
             self.known_members = clusters
                 .find(own)
@@ -246,7 +266,7 @@ impl Bootstrap {
 /// data, and with them its votes and the writes that it acknowledged, so it must not count as a member any more.
 ///
 /// If nobody responds in time, the member starts. That is safe, because the others reject its new data directory (see
-/// `core/src/member/cluster/peer_directories.rs`). Asking first only refuses it before anything is written.
+/// `core/src/member/membership/peer_directories.rs`). Asking first only refuses it before anything is written.
 fn bootstrap_new_cluster(config: &Config, dialer: &Dialer) -> Result<Bootstrap, BootstrapError> {
     let bootstrap = from_flags(config)?;
     let MemberIdentity {
@@ -273,25 +293,51 @@ fn check_first_start(
     if others.is_empty() {
         return Ok(Vec::new());
     }
-    let results = discover(others, dialer, INITIAL_MEMBERS_TIMEOUT)?;
-    let clusters: Vec<_> = results.into_iter().flatten().collect();
+    let (clusters, _) = discover(others, dialer, INITIAL_MEMBERS_TIMEOUT)?;
     reject_if_started(&clusters, id)?;
     Ok(clusters)
 }
 
-/// Asks for the members, and fails if only etcd answers.
+/// Asks until a member answers. Returns the clusters, and the errors of the other URLs. It fails if only etcd answers.
 fn discover(
     urls: &[Url],
     dialer: &Dialer,
-    timeout: DiscoveryTimeout,
-) -> Result<Vec<anyhow::Result<DiscoveredCluster>>, BootstrapError> {
-    let results = discovery::discover(urls, dialer, timeout)?;
-    let mut errors = results
-        .iter()
-        .filter_map(|it| Some(it.as_ref().err()?.to_string()));
-    match errors.find(|it| it.ends_with(IS_ETCD)) {
-        Some(error) if results.iter().all(Result::is_err) => Err(BootstrapError::EtcdPeer(error)),
-        _ => Ok(results),
+    timeout: Timeout,
+) -> Result<(Vec<DiscoveredCluster>, Vec<String>), BootstrapError> {
+    let deadline = Instant::now() + timeout.retries;
+    let cluster_of = |answer: &Answer| {
+        // A member that has no log yet may not know the members.
+        let standing = answer.standing().filter(|it| !it.members.is_empty())?;
+        let (cluster_id, members) = (standing.history.cluster_id, standing.members.clone());
+        Some(DiscoveredCluster {
+            cluster_id,
+            members,
+        })
+    };
+    loop {
+        let question = (Question::default(), to_strings(urls).into_iter().collect());
+        let (limits, is_enough) = ((timeout.silence, PATIENCE), |it: &_| {
+            cluster_of(it).is_some()
+        });
+        let mut round = block_on(join::ask_all(question, dialer, limits, is_enough))?;
+        let mut clusters = Vec::new();
+        for (url, answer) in &round.answers {
+            match cluster_of(answer) {
+                Some(cluster) => clusters.push(cluster),
+                None => round.errors.push(format!(
+                    "{url}: it is waiting to join the cluster, and its log says why"
+                )),
+            }
+        }
+        match round.errors.iter().find(|it| it.ends_with(IS_ETCD)) {
+            Some(error) if clusters.is_empty() => {
+                return Err(BootstrapError::EtcdPeer(error.clone()));
+            }
+            _ if !clusters.is_empty() || Instant::now() >= deadline => {
+                return Ok((clusters, round.errors));
+            }
+            _ => std::thread::sleep(RETRY_PAUSE),
+        }
     }
 }
 
@@ -325,13 +371,7 @@ fn join_cluster(config: &Config, dialer: &Dialer) -> Result<Bootstrap, Bootstrap
     if others.is_empty() {
         return Err(BootstrapError::NoOtherMember);
     }
-    let (mut clusters, mut failed) = (Vec::new(), Vec::new());
-    for result in discover(&others, dialer, MEMBERS_TIMEOUT)? {
-        match result {
-            Ok(cluster) => clusters.push(cluster),
-            Err(error) => failed.push(error.to_string()),
-        }
-    }
+    let (clusters, failed) = discover(&others, dialer, MEMBERS_TIMEOUT)?;
     let (member_id, cluster) = choose_cluster(config, clusters, failed)?;
     Ok(Bootstrap {
         known_members: cluster.members.into(),

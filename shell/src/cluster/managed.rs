@@ -1,4 +1,4 @@
-//! Runs the core's [`Joiner`] and [`Forcer`] for a member with `--initial-cluster-state auto`, before the member itself starts.
+//! Runs the core's [`Joiner`] for a member with `--initial-cluster-state auto`, before the member itself starts.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -7,11 +7,8 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use metastore_core::api::history::Position;
 use metastore_core::api::join::{Answer, ClusterDescription, JoinVerdict, Obstacle, Question};
-use metastore_core::api::standing::Standing;
-use metastore_core::survey::forcer::{self, Forcer};
-use metastore_core::survey::joiner::{Decision, Joiner, Owner};
+use metastore_core::member::joiner::{Decision, Joiner, Owner};
 use metastore_disk::data_dir::{DataDir, MemberIdentity};
 use metastore_disk::files::{Files, RealFiles};
 use tokio::task::spawn_local;
@@ -21,10 +18,11 @@ use super::peer_urls::own_urls;
 use crate::backup::location::Location;
 use crate::config::Config;
 use crate::logging::rate_limit::LogRateLimit;
+use crate::member::conflicts::rival;
 use crate::member::membership_log::explain;
 use crate::peers::local_task::block_on;
 use crate::peers::{Dialer, join};
-use crate::transport::listeners::{self, ListenError};
+use crate::transport::listeners;
 
 /// The pause between rounds. It grows with the time that the process has waited for the same thing.
 const PAUSE_MIN: Duration = Duration::from_millis(50);
@@ -69,62 +67,10 @@ pub(crate) fn join(
             "{step}"
         );
         data.move_aside()?;
-        data.forget_yielded()?;
         let mut identity = MemberIdentity::new(cluster.id, id, config.name.clone());
         identity.joined = Some(cluster);
         return Ok(identity);
     }
-}
-
-/// Returns the writes that `--force-new-cluster` gives up, or `None` if the flag must be ignored.
-pub(crate) async fn confirm_forcing(
-    config: &Config,
-    own: Standing,
-    dialer: &Dialer,
-) -> Result<Option<Vec<Position>>, ListenError> {
-    let forcer = Forcer::new(own, Duration::ZERO, config.election_timeout);
-    let (forcer, began) = (Rc::new(RefCell::new(forcer)), Instant::now());
-    let answering = Rc::clone(&forcer);
-    serve(config, dialer, move |it| answering.borrow_mut().answer(it))?;
-    tracing::info!("--force-new-cluster: asking the listed members whether they have data");
-    loop {
-        let question = forcer.borrow().question();
-        let round = join::ask_all(question, dialer, config.election_timeout, |_| true).await;
-        let decision = forcer.borrow().end_round(began.elapsed(), &round.answers);
-        match decision {
-            Some(forcer::Decision::Force(given_up)) => return Ok(Some(given_up)),
-            Some(forcer::Decision::MayHaveQuorum) => tracing::error!(
-                "ignoring --force-new-cluster, because the listed members may still have a quorum, one of them has the data \
-                 of a removed or unknown member, or a cluster that lists this member has called; remove the flag. If \
-                 they have lost their data, start them on empty disks and stop any drill first, or list only this member"
-            ),
-            Some(forcer::Decision::DeferTo(name)) => tracing::warn!(
-                "ignoring --force-new-cluster, because {name:?} is in a forced cluster already, or has a longer log; remove the flag. If no cluster serves afterwards, restart that member with the flag, or force one member with only itself in its list"
-            ),
-            None => {
-                sleep(PAUSE_MAX / 4).await;
-                continue;
-            }
-        }
-        return Ok(None);
-    }
-}
-
-/// Answers on the peer URLs until the current `LocalSet` ends.
-fn serve(
-    config: &Config,
-    dialer: &Dialer,
-    answer: impl Fn(&Question) -> Answer + Clone + 'static,
-) -> Result<(), ListenError> {
-    for listener in listeners::peer_listeners(config)? {
-        spawn_local(join::serve_answers(
-            listener,
-            config.clone(),
-            dialer.clone(),
-            answer.clone(),
-        ));
-    }
-    Ok(())
 }
 
 /// Reads `--initial-cluster-file` again. Returns whether it is valid.
@@ -147,7 +93,16 @@ async fn run_rounds(
 ) -> Result<Option<ClusterDescription>> {
     let (joiner, began) = (Rc::new(RefCell::new(joiner)), Instant::now());
     let answering = Rc::clone(&joiner);
-    serve(config, dialer, move |it| answering.borrow_mut().answer(it))?;
+    let answer = move |question: &Question| answering.borrow_mut().answer(question);
+    for listener in listeners::peer_listeners(config)? {
+        let (config, dialer) = (config.clone(), dialer.clone());
+        spawn_local(join::serve_answers(
+            listener,
+            config,
+            dialer,
+            answer.clone(),
+        ));
+    }
     let (mut log_limit, mut next_backup_check) = (LogRateLimit::default(), Instant::now());
     let mut waiting: (Option<Obstacle>, Instant) = (None, Instant::now());
     let files = data_files(data);
@@ -163,7 +118,7 @@ async fn run_rounds(
         let round = join::ask_all(
             (question, urls),
             dialer,
-            config.election_timeout,
+            (join::ROUND_TIMEOUT, config.election_timeout),
             ends_round,
         )
         .await;
@@ -191,13 +146,21 @@ async fn run_rounds(
         } else if let Some(reason) = reported.map(explain)
             && log_limit.allows(reason, Instant::now())
         {
-            tracing::warn!(
-                errors = round.errors.join("; "),
-                "this member is waiting: {reason}"
-            );
+            report_wait(reason, &round);
         }
         sleep((waiting.1.elapsed() / 8).clamp(PAUSE_MIN, PAUSE_MAX)).await;
     }
+}
+
+/// Names the members that have answered, so that an operator can choose between their clusters.
+fn report_wait(reason: &str, round: &join::Round) {
+    let answers = round.answers.iter();
+    let members = answers.filter_map(|(url, it)| Some(rival(&it.standing()?.to_rival(url))));
+    tracing::warn!(
+        members = Vec::from_iter(members).join("; "),
+        errors = round.errors.join("; "),
+        "this member is waiting: {reason}"
+    );
 }
 
 /// The checkpoints and the WAL segments, of this server or of etcd.

@@ -243,7 +243,7 @@ pub const SECTIONS: &[(&str, &[Flag])] = &[
         flag("discovery-password", Text, "", Supported, "Password for the discovery service."),
         flag("discovery-fallback", Choice(&["exit"]), "exit", Supported, "What to do when discovery fails. Only exit is supported."),
         flag("v2-deprecation", Choice(&["write-only", "write-only-skip-check", "write-only-drop-data", "gone"]), "write-only", Inert("there is no v2 store"), "How etcd treats data of its v2 API. etcd 3.8 does not have this flag."),
-        flag("force-new-cluster", Bool, "false", Supported, "Keep the data, and make this member the only member of its cluster."),
+        flag("force-new-cluster", Bool, "false", Supported, "Keep the data, and make this member the only member of its cluster. Not for the state auto."),
     ]),
     ("Security", &[
         flag("cert-file", Text, "", Supported, "TLS certificate file for the client URLs."),

@@ -3,6 +3,7 @@
 use std::fs;
 
 use anyhow::{Result, ensure};
+use metastore_core::raft::Force;
 
 use super::error::ConfigError;
 use super::value::{FlagValues, parse_cluster};
@@ -17,6 +18,16 @@ impl Config {
     /// Whether the member has that state and lists others, from which it could get its data again.
     pub fn is_managed_with_others(&self) -> bool {
         self.is_managed() && self.initial_cluster.len() > 1
+    }
+
+    /// What `--force-new-cluster` makes of the member with this id.
+    pub fn force(&self, member_id: u64) -> Force {
+        let urls = self.initial_advertise_peer_urls.iter();
+        Force {
+            member_id,
+            peer_urls: urls.map(ToString::to_string).collect(),
+            has_given_urls: self.has_given_peer_urls,
+        }
     }
 
     /// The [`MemberList`](metastore_core::api::join::MemberList) to publish. It is empty unless the state is `auto`.
@@ -72,6 +83,14 @@ pub(super) fn complete(config: &mut Config, settings: &FlagValues) -> Result<(),
         .map_err(|error| invalid(FILE, &error.to_string()))?;
     if !config.is_managed() {
         return Ok(());
+    }
+    // Such members keep their command line, so the flag would force a member at every restart.
+    if config.force_new_cluster {
+        return Err(invalid(
+            "initial-cluster-state",
+            "it cannot be combined with --force-new-cluster; remove that flag. To force a member, stop it and run \
+             `metastore force-new-cluster DATA_DIR`",
+        ));
     }
     // The default list has only this member, which would then bootstrap a cluster of its own.
     if !has_list && config.initial_cluster_file.is_none() {

@@ -3,10 +3,11 @@
 use std::sync::Arc;
 
 use metastore_core::api::history::History;
-use metastore_core::api::standing::{Findings, Rival, Yielded};
+use metastore_core::api::standing::{Conflict, Fence, FenceCause, Findings, Rival};
 use metastore_core::member::Report;
 use metastore_proto::metastorepb::Problem;
 
+use crate::metrics;
 use crate::sync::Mutex;
 
 /// The member's current findings. Clones share them.
@@ -44,7 +45,7 @@ impl Conflicts {
                 "The data of {} differ from those of another member, and no majority of independent copies confirms either. It rejects writes and linearizable reads.",
                 self.name
             ),
-            remedy: "Start all members. If that does not decide it, compare their data with `etcdctl get --consistency=s`, and replace the member that is wrong. If most are wrong, stop those, move their data directories aside, and restart the right one once with `--force-new-cluster`.".into(),
+            remedy: "Start all members. If that does not decide it, compare their data with `etcdctl get --consistency=s`, and replace the member that is wrong. If most are wrong, stop those, move their data directories aside, stop the right one too, run `metastore force-new-cluster` on its directory, and start it.".into(),
         }));
         problems
     }
@@ -52,6 +53,7 @@ impl Conflicts {
     /// Logs the problems that are new.
     pub(super) fn set_findings(&self, findings: Arc<Findings>) {
         let now = self.describe(&findings);
+        metrics::SPLIT_BRAIN.set(findings.is_critical().into());
         let before = std::mem::replace(&mut self.found.lock().findings, findings);
         let before = self.describe(&before);
         for problem in now.iter().filter(|it| !before.contains(it)) {
@@ -71,89 +73,94 @@ impl Conflicts {
     }
 
     fn describe(&self, findings: &Findings) -> Vec<Problem> {
-        if let Some(yielded) = &findings.yielded {
-            return vec![self.of_yielded(yielded)];
+        if let Some(fence) = &findings.fence {
+            return vec![self.of_fence(fence)];
         }
-        let serving = findings.serving.iter().map(|it| Problem {
+        let waits = findings.awaits_majority.then(|| Problem {
             is_critical: true,
-            what: format!("{} has found a second cluster that acknowledges writes: {}.", self.name, rival(it)),
-            remedy: "If neither has yielded within seconds, choose one. Stop the members of the other, save their writes with `metastore snapshot export`, move their data directories aside, and let them join again. If both are meant to run, as in a drill, take them off each other's lists, or keep them from reaching each other.".into(),
-        });
-        let stopped = findings.stopped.iter().map(|it| Problem {
-            is_critical: false,
-            what: format!("{} has found the data of another cluster: {}, which does not serve.", self.name, rival(it)),
-            remedy: "Its own status says whether it may have writes that this cluster lacks. Stop it, save those with `metastore snapshot export`, move its data directory aside, and let it join again.".into(),
-        });
-        let callers = findings.callers.iter().map(|it| Problem {
-            is_critical: false,
-            what: format!("Another cluster counts {} among its present or former members: {}.", self.name, rival(it)),
-            remedy: "Check that clients do not use both. If the other cluster was started from a member that this cluster had removed, its data are out of date, so stop the other cluster. If the other cluster was forced in order to replace this cluster, stop this cluster. If this member was restored alone, replace either this member or the others. Otherwise take this member off the other cluster's list.".into(),
+            what: format!("{} refuses clients, because its cluster comes from a force, a restore or a bootstrap, and has yet to get a majority of its list.", self.name),
+            remedy: "Start the other listed members. Those that have the data of another cluster must not run, or must be emptied. If the other machines are gone, list only this member.".into(),
         });
         let refused = findings.refused_leaders.iter().map(|it| Problem {
             is_critical: true,
             what: format!("{} refuses {} as its leader, because that member lacks committed entries.", self.name, it.escape_debug()),
-            remedy: "It probably runs on an old copy of its data directory. Unless it yields within seconds, stop it, save its writes with `metastore snapshot export`, move that directory aside, and let it join again.".into(),
+            remedy: format!("Keep the data directory of this member, which may be the only one with those entries. If that leader runs on an old copy of its data directory, {}. Otherwise most members have lost acknowledged writes; see docs/operating/lost-disks.md.", self.giving_up("it")),
         });
-        let original = findings.original.iter().map(|it| Problem {
-            is_critical: true,
-            what: format!("{} runs on a copy of the data directory of the member at {}, which is running too. They do not serve the same data.", self.name, it.escape_debug()),
-            remedy: "Never give a client both endpoints. Stop this copy, or for a drill restart it once with `--force-new-cluster` and only itself in its list.".into(),
-        });
-        let critical = serving.chain(refused).chain(original);
-        critical.chain(stopped).chain(callers).collect()
+        let conflicts = findings.conflicts.iter();
+        let conflicts = conflicts.map(|(conflict, it)| self.of_conflict(*conflict, &rival(it)));
+        let mut all = Vec::from_iter(waits.into_iter().chain(refused).chain(conflicts));
+        all.sort_by_key(|it| !it.is_critical);
+        all
     }
 
-    fn of_yielded(&self, yielded: &Yielded) -> Problem {
-        let reason = match yielded.by_force {
-            true => "That cluster was started with --force-new-cluster",
-            false => "That cluster has the better claim to the listed members",
-        };
-        let writes = match yielded.may_have_writes {
-            true => {
-                "This member keeps its data, which may have acknowledged writes that the other cluster lacks."
-            }
-            false => {
-                "This member keeps its data, and has acknowledged no write since the force, the restore or the conversion."
-            }
-        };
-        let (join, alone) = match self.is_managed {
-            true => (
-                "move its data directory aside, and start it again",
-                " and only itself in its list",
+    fn of_conflict(&self, conflict: Conflict, rival: &str) -> Problem {
+        let name = &self.name;
+        let (what, remedy) = match conflict {
+            Conflict::SplitBrain => (
+                format!("{name} has found a second cluster that acknowledges writes: {rival}."),
+                format!("If neither side is fenced within seconds, choose one. For each member of the other: {}. If both are meant to run, as in a drill, take them off each other's lists, or keep them from reaching each other.", self.giving_up("it")),
             ),
-            false => (
-                "move its data directory aside, and add it with `etcdctl member add`",
-                "",
+            Conflict::Original => (
+                format!("{name} runs on a copy of the data directory of a member that is running too: {rival}. They do not serve the same data."),
+                "Never give a client both endpoints. Stop this copy. For a drill, run `metastore force-new-cluster` on it with its own peer URL, and list only the copy.".into(),
+            ),
+            Conflict::OtherData => (
+                format!("{name} has found the data of another cluster: {rival}, which does not serve."),
+                format!("It may have writes that this cluster lacks. To go on without them, {}.", self.giving_up("that member")),
+            ),
+            Conflict::Claim => (
+                format!("Another cluster counts {name} among its present or former members: {rival}."),
+                "Check that clients do not use both. If the other cluster was started from a member that this cluster had removed, its data are out of date, so stop the other cluster. If the other cluster was forced in order to replace this cluster, stop this cluster. If this member was restored alone, replace either this member or the others. Otherwise take this member off the other cluster's list.".into(),
             ),
         };
-        let unflagged = match yielded.ignores_force {
-            true => "restart this member without the flag that has forced it before, ",
-            false => "",
-        };
-        let by_itself = match self.is_managed && yielded.by_force && !yielded.may_have_writes {
-            true => "It rejoins by itself once the other cluster lists it. Otherwise, to",
-            false => "To",
+        Problem {
+            is_critical: conflict.is_critical(),
+            what,
+            remedy,
+        }
+    }
+
+    fn of_fence(&self, fence: &Fence) -> Problem {
+        let reason = match fence.cause {
+            FenceCause::Force => {
+                "One of its members was forced into that cluster. This member keeps its data, which may have acknowledged writes that the other cluster lacks"
+            }
+            FenceCause::Minority => {
+                "That cluster serves on its list, of which this member's cluster has never had a majority. This member keeps its data, and has acknowledged no write since its force or restore"
+            }
         };
         Problem {
             is_critical: true,
             what: format!(
-                "{} has yielded, and refuses all clients: {}. {reason}. {writes}",
+                "{} is fenced, and refuses all clients: {}. {reason}.",
                 self.name,
-                rival(&yielded.to)
+                rival(&fence.by)
             ),
             remedy: format!(
-                "{by_itself} join the other cluster, stop this member, save what you need with `metastore snapshot export`, {join}. Include any `--wal-dir` in the export and the move. To go on with this member's data instead, stop the other cluster, {unflagged}and restart this member once with `--force-new-cluster`{alone}."
+                "To go on with the other cluster, {}. To go on with this member's data, stop the other cluster, run `metastore unfence` on the data directory of each fenced member, and restart those.",
+                self.giving_up("this member")
             ),
         }
+    }
+
+    /// The steps with which a member gives up its data and joins another cluster.
+    fn giving_up(&self, member: &str) -> String {
+        let join = match self.is_managed {
+            true => "start it again",
+            false => "add it as a new member with `etcdctl member add`",
+        };
+        format!(
+            "stop {member}, save what you need with `metastore snapshot export`, move its data directory aside with any `--wal-dir`, and {join}"
+        )
     }
 }
 
 /// Names and URLs come from other processes, which may be anybody's.
-fn rival(Rival { name, url, history }: &Rival) -> String {
+pub(crate) fn rival(Rival { name, url, history }: &Rival) -> String {
     let History { cluster_id, id } = history;
-    format!(
-        "{} at {} is in cluster {cluster_id:x} with the history {id:016x}",
-        name.escape_debug(),
-        url.escape_debug()
-    )
+    let (name, url) = (name.escape_debug(), url.escape_debug());
+    match id {
+        0 => format!("{name} at {url} is in cluster {cluster_id:x}"),
+        _ => format!("{name} at {url} is in cluster {cluster_id:x} with the history {id:016x}"),
+    }
 }

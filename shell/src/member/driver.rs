@@ -11,14 +11,13 @@ use arc_swap::ArcSwap;
 use metastore_core::api::condition::Condition;
 use metastore_core::api::error::RequestError;
 use metastore_core::api::response::MemberInfo;
-use metastore_core::api::standing::Yielded;
 use metastore_core::member::{Input, Member, Output, Report, Stop};
 use metastore_core::mvcc::View;
 use metastore_core::raft::disk_op::DiskOp;
 use metastore_core::state::checkpoint::BadMetadata;
 use metastore_core::state::published::Published;
 use metastore_core::storage::wal::Record;
-use metastore_disk::data_dir::yielded;
+use metastore_disk::data_dir::withdrawal;
 use metastore_disk::files::RealFiles;
 use tokio::sync::watch;
 
@@ -269,23 +268,21 @@ impl Driver {
         }
     }
 
+    /// The member has left raft, so nothing waits for this thread while it writes.
     fn stop(&mut self, reason: Stop) {
-        if let Stop::Yielded(record) = reason {
-            return self.store_yielded(&record);
-        }
-        if reason == Stop::Resumes
-            && let Err(error) = yielded::remove(&RealFiles, &self.data_dir)
+        if reason == Stop::Retired
+            && let Err(error) = withdrawal::retire(&RealFiles, &self.data_dir)
         {
-            return tracing::error!(%error, "this member need not have yielded, but cannot record that");
+            tracing::error!(%error, "cannot record that this member gives up its id; move its data directory aside");
         }
-        self.exit = Some(DriverExit::Member(reason));
-    }
-
-    /// The member has left raft, so nothing waits for this thread. Its ports must open, so that it can tell its operator.
-    fn store_yielded(&mut self, record: &Yielded) {
-        if let Err(error) = yielded::write(&RealFiles, &self.data_dir, record) {
-            tracing::error!(%error, "cannot record that this member has yielded, so do not restart it on these data");
+        let Stop::Fenced(fence) = reason else {
+            self.exit = Some(DriverExit::Member(reason));
+            return;
+        };
+        if let Err(error) = withdrawal::fence(&RealFiles, &self.data_dir, &fence) {
+            tracing::error!(%error, "cannot record that this member is fenced, so do not restart it on these data");
         }
+        // Its ports must open, so that it can tell its operator.
         if let Some(ready) = self.ready.take() {
             // The start may have stopped waiting.
             let _ = ready.send(Ok(Arc::clone(&self.published)));

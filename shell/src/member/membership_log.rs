@@ -138,7 +138,7 @@ pub(crate) fn explain(obstacle: Obstacle) -> &'static str {
             "the leader has not admitted it yet; if this persists, check that it can dial the leader"
         }
         Obstacle::NoQuorum => {
-            "the cluster has data but no leader; start the other members. If a majority of the disks is lost for good, start the member with the newest data once with --force-new-cluster, or restore a backup"
+            "the cluster has data but no leader; start the other members. If a majority of the disks is lost for good, stop the member with the newest data, run `metastore force-new-cluster` on its data directory and start it again, or restore a backup"
         }
         Obstacle::ForeignData => {
             "its data directory belongs to another cluster, or to another member of this one; mount the right volume, or move the directory aside"
@@ -153,7 +153,7 @@ pub(crate) fn explain(obstacle: Obstacle) -> &'static str {
             "all listed members are empty, but an existing cluster has called one of them, so they do not bootstrap; list the old and the new members together on all of them. If that cluster is a drill or another one, take these members off its list, and if it is gone, restart them"
         }
         Obstacle::SeveralClusters => {
-            "the listed members are in several clusters, or several have called, and it cannot tell which one to join; run `metastore status` on them. If one is a drill, stop it. Once only one cluster is left, restart this member"
+            "the listed members are in several clusters, or several have called, and it cannot tell which one to join; choose one, stop the members of the others, and move their data directories aside. If one is only a drill that has called, stop it and restart this member"
         }
         Obstacle::Backups => {
             "all members are empty, but not all have confirmed that --backup-url has no backups; if this persists, stop one member, run `metastore snapshot restore` for it alone and start it, or set --bootstrap-despite-backups on all to begin with an empty store"

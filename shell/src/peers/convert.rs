@@ -11,17 +11,15 @@ use anyhow::{Context, Result, anyhow};
 use bytes::Bytes;
 use http::Request;
 use hyper::body::Incoming;
+use metastore_core::api::join as join_api;
 use metastore_core::conversion::{Answer, EtcdMember, Offer};
 use metastore_core::peers::frame;
 use metastore_core::storage::codec;
-use metastore_proto::peer::{
-    ConvertRequest, ConvertResponse, ListMembersRequest, ListMembersResponse,
-};
+use metastore_proto::peer::{ConvertRequest, ConvertResponse};
 use prost::Message;
 use tokio::time::timeout;
 use tonic::{Code, Status};
 
-use super::discovery::LIST_MEMBERS;
 use super::{Dialer, join, unary};
 use crate::config::{Config, Url};
 use crate::transport::listeners;
@@ -80,17 +78,27 @@ impl ConversionPeers {
     /// # Errors
     /// If nothing answers, or etcd does.
     pub async fn ask(&self, member: &EtcdMember) -> Result<Answer> {
-        let answer = match self.call(member, PATH, &self.request()).await {
+        match self.call(member, PATH, &self.request()).await {
             Ok(ConvertResponse { offer, .. }) => Ok(Answer::Offer(codec::decode(&offer)?)),
             Err(status) if status.code() == Code::Unimplemented => {
-                let list = self
-                    .call(member, LIST_MEMBERS, &ListMembersRequest {})
-                    .await;
-                list.map(|it: ListMembersResponse| Answer::Running(it.cluster_id))
+                let answer = self.who_is_at(&member.peer_urls).await;
+                let standing = answer.as_ref().and_then(|it| it.standing());
+                let standing = standing.context("it is starting or stopping")?;
+                Ok(Answer::Running(standing.history.cluster_id))
             }
-            Err(status) => Err(status),
-        };
-        answer.map_err(|it| anyhow!("{}", it.message()))
+            Err(status) => Err(anyhow!("{}", status.message())),
+        }
+    }
+
+    /// The first answer at these peer URLs, which may be that of etcd.
+    pub async fn who_is_at(&self, urls: &[String]) -> Option<join_api::Answer> {
+        for url in urls {
+            let question = join_api::Question::default();
+            if let Some(answer) = join::ask_anybody(url, &question, &self.dialer).await {
+                return Some(answer);
+            }
+        }
+        None
     }
 
     /// Reads up to `length` bytes of a member's checkpoint.

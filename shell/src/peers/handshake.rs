@@ -237,8 +237,10 @@ impl fmt::Display for HandshakeError {
             } => write!(
                 f,
                 "the sender says that it is member {member:x}, but it neither advertises nor answers at that member's peer \
-                 URLs; if it runs on a copy of a data directory, stop it, or start it with --force-new-cluster and only \
-                 itself in its list. If the member has moved, run `etcdctl member update {member:x}`"
+                 URLs; if it runs on a copy of a data directory, stop it, or make it a cluster of its own with `metastore \
+                 force-new-cluster`. If the member has moved, run `etcdctl member update {member:x}`. If there is no quorum for \
+                 that, first restart the moved members with their old --initial-advertise-peer-urls. With peer TLS, their \
+                 certificates must then name both the old and the new address"
             ),
         }
     }

@@ -21,6 +21,7 @@ use tokio::sync::oneshot;
 use tokio::time::timeout;
 use tonic::{Code, Status};
 
+use super::etcd_peer::{self, IS_ETCD};
 use super::handshake::check_protocol;
 use super::{Dialer, server, unary};
 use crate::config::{Config, Endpoint, Url};
@@ -36,6 +37,9 @@ pub(super) const REQUEST_BYTES_MAX: usize = 32 << 10;
 const INBOUND_MAX: usize = 64;
 /// It covers a DNS server that must time out first, and a TLS handshake on a slow link.
 pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// The longest time that a round of calls takes without any result.
+pub(crate) const ROUND_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The results of one request to several peers.
 #[derive(Default)]
@@ -64,34 +68,43 @@ pub(super) async fn ask(url: &str, question: &Question, dialer: &Dialer) -> anyh
     Ok(codec::decode(&message.encoded)?)
 }
 
-/// Asks all URLs concurrently. Once somebody has given an answer for which `is_enough`, those that stay silent for `patience`
-/// are given up.
+/// Like [`ask`], but a member of etcd at that URL gives an answer instead of an error.
+pub(crate) async fn ask_anybody(url: &str, question: &Question, dialer: &Dialer) -> Option<Answer> {
+    match ask(url, question, dialer).await {
+        Err(error) if error.to_string() == IS_ETCD => {
+            etcd_peer::ask(&url.parse().ok()?, dialer).await
+        }
+        answer => answer.ok(),
+    }
+}
+
+/// Asks all URLs concurrently. Those that stay silent for `limit` are given up, or for `patience` once somebody has given an
+/// answer for which `is_enough`.
 pub(crate) async fn ask_all(
     (question, urls): (Question, BTreeSet<String>),
     dialer: &Dialer,
-    patience: Duration,
+    (mut limit, patience): (Duration, Duration),
     is_enough: impl Fn(&Answer) -> bool,
 ) -> Round {
     let calls = urls
-        .into_iter()
-        .map(async |url| match ask(&url, &question, dialer).await {
-            Ok(answer) => Ok((url, answer)),
-            Err(error) => Err(format!("{url}: {error}")),
-        });
-    let (mut calls, mut round, mut limit) = (
-        FuturesUnordered::from_iter(calls),
-        Round::default(),
-        2 * CALL_TIMEOUT,
-    );
-    while let Ok(Some(result)) = timeout(limit, calls.next()).await {
-        if result.as_ref().is_ok_and(|it| is_enough(&it.1)) {
+        .iter()
+        .map(async |url| (url, ask(url, &question, dialer).await));
+    let (mut calls, mut round) = (FuturesUnordered::from_iter(calls), Round::default());
+    let mut silent = BTreeSet::from_iter(&urls);
+    while let Ok(Some((url, result))) = timeout(limit, calls.next()).await {
+        silent.remove(url);
+        if result.as_ref().is_ok_and(&is_enough) {
             limit = patience;
         }
         match result {
-            Ok(answer) => round.answers.push(answer),
-            Err(error) => round.errors.push(error),
+            Ok(answer) => round.answers.push((url.clone(), answer)),
+            Err(error) => round.errors.push(format!("{url}: {error}")),
         }
     }
+    let silent = silent
+        .iter()
+        .map(|url| format!("{url}: no answer within {limit:?}"));
+    round.errors.extend(silent);
     round
 }
 
@@ -115,7 +128,10 @@ pub(super) async fn serve(
         codec::decode(&message.encoded).map_err(|it| Status::invalid_argument(it.to_string()))?;
     let only_asks =
         request.intent == Intent::Ask && request.obstacle.is_none() && request.standing.is_some();
-    if !certificate.map_or(!is_required, |it| only_asks || is_valid_for(it, &request)) {
+    // As in etcd, a process that is no member yet may ask who the members are on any listener.
+    let is_allowed = request == Question::default()
+        || certificate.map_or(!is_required, |it| only_asks || is_valid_for(it, &request));
+    if !is_allowed {
         return Err(Status::permission_denied(format!(
             "the peer certificate is not valid for the member {:?}; it must name the host of its peer URL, or have its name as the common name",
             request.name

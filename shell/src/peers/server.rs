@@ -20,14 +20,12 @@ use hyper::service::{Service, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use metastore_core::api::response::MemberInfo;
 use metastore_core::peers::frame::{self, FrameDecoder, NextFrame};
-use metastore_proto::peer::{ListMembersResponse, Member};
 use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::time::{Instant, sleep};
 use tokio_util::either::Either;
 use tonic::Status;
 
 use super::dial::{DELIVER, WINDOW_BYTES};
-use super::discovery::{LIST_MEMBERS, MEMBERS_UNKNOWN};
 use super::handshake::{Handshake, write_process};
 use super::inbound_limit::{InboundConnections, InboundPermit};
 use super::local_task::LocalExecutor;
@@ -258,7 +256,6 @@ fn respond(
 ) -> Response<PeerResponse> {
     let result = match request.uri().path() {
         DELIVER => deliver(request, transport),
-        LIST_MEMBERS => list_members(&transport.borrow()),
         path => Err(Status::unimplemented(format!("unknown method {path}"))),
     };
     let body = result.unwrap_or_else(|status| {
@@ -344,27 +341,6 @@ fn deliver(
     Ok(PeerResponse::Acks(AckStream::new(
         from, ack_delay, received, shared, receiving,
     )))
-}
-
-/// Lists the members. A member that has just started does not know them before it has read its log. Until then this is
-/// an error, since an empty list would mean something else.
-fn list_members(transport: &PeerTransport) -> Result<PeerResponse, Status> {
-    if transport.members.is_empty() {
-        return Err(Status::unavailable(MEMBERS_UNKNOWN));
-    }
-    let members = transport.members.iter().map(|member| Member {
-        id: member.id,
-        name: member.name.clone(),
-        peer_urls: member.peer_urls.clone(),
-        client_urls: member.client_urls.clone(),
-        is_learner: member.is_learner,
-    });
-    Ok(PeerResponse::Single(Some(frame::encode(
-        &ListMembersResponse {
-            cluster_id: transport.local.cluster_id,
-            members: members.collect(),
-        },
-    ))))
 }
 
 /// Receives messages until the sender ends the stream.

@@ -39,9 +39,9 @@ impl Calls {
             let (counted, question) = (Rc::clone(counter), Arc::clone(&question));
             let (dialer, member) = (dialer.clone(), member.clone());
             spawn_local(async move {
-                let answer = join::ask(&url, &question, &dialer).await;
+                let answer = join::ask_anybody(&url, &question, &dialer).await;
                 drop(counted);
-                let answer = answer.ok().map(Box::new);
+                let answer = answer.map(Box::new);
                 member.report(Input::Answer { round, url, answer });
             });
         }

@@ -543,53 +543,6 @@ fn an_unknown_sender_is_answered_at_the_urls_that_it_names() {
     two.peers.stop();
 }
 
-const DISCOVERY: discovery::DiscoveryTimeout = discovery::DiscoveryTimeout {
-    total: Duration::from_millis(300),
-    after_first: Duration::from_millis(100),
-};
-
 fn url(address: SocketAddr) -> crate::config::Url {
     format!("http://{address}").parse().expect("a URL")
-}
-
-#[test]
-fn discovery_waits_for_a_member_that_is_replaying_its_log() {
-    let (socket, address) = listener();
-    let starting = TestMember::start(CLUSTER, 1, socket, &[]);
-    let outbound = starting.outbound.clone();
-    let replaying = thread::spawn(move || {
-        thread::sleep(DISCOVERY.total * 3);
-        outbound.set_members([member(1, address), member(2, address)].into());
-    });
-    let results =
-        discovery::discover(&[url(address)], &Dialer::default(), DISCOVERY).expect("a runtime");
-    replaying.join().expect("no panic");
-    let cluster = results[0].as_ref().expect("it knows in the end");
-    let ids: Vec<u64> = cluster.members.iter().map(|it| it.id).collect();
-    assert_eq!((cluster.cluster_id, ids), (CLUSTER, vec![1, 2]));
-    starting.peers.stop();
-}
-
-#[test]
-fn discovery_finds_a_member_that_starts_late_and_does_not_wait_for_one_that_never_starts() {
-    let (socket, address) = listener();
-    drop(socket);
-    let (late, never) = (
-        url(address),
-        url("127.0.0.1:1".parse().expect("an address")),
-    );
-    let starting = thread::spawn(move || {
-        thread::sleep(DISCOVERY.total / 3);
-        let socket = TcpListener::bind(address).expect("it was free");
-        socket.set_nonblocking(true).expect("a socket");
-        TestMember::start(CLUSTER, 1, socket, &[member(1, address)])
-    });
-    let began = Instant::now();
-    let results =
-        discovery::discover(&[late, never], &Dialer::default(), DISCOVERY).expect("a runtime");
-    assert!(began.elapsed() < Duration::from_secs(2));
-    assert!(results[0].is_ok(), "{results:?}");
-    let failed = results[1].as_ref().expect_err("nothing listens there");
-    assert!(failed.to_string().contains("127.0.0.1:1"), "{failed}");
-    starting.join().expect("no panic").peers.stop();
 }

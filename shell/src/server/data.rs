@@ -1,52 +1,85 @@
 //! Opens the data of a starting member, after it has found out who it is.
 
-use metastore_core::api::history::Address;
-use metastore_core::raft::Force;
-use metastore_core::survey::joiner::Owner;
+use metastore_core::member::joiner::Owner;
 use metastore_disk::data_dir::{DataDir, MemberIdentity};
 use metastore_disk::files::RealFiles;
-use metastore_disk::recovery::{self, Loading, OpenedData};
-use metastore_disk::store::StoreOptions;
+use metastore_disk::recovery::{self, OpenedData};
 
-use super::{StartError, options};
+use super::StartError;
 use crate::cluster::bootstrap::{Bootstrap, bootstrap};
 use crate::cluster::peer_urls::{DNS_TIMEOUT, check_advertised, own_urls};
+use crate::cluster::recovery::{force, recover};
 use crate::cluster::{discovery, managed};
-use crate::config::{Config, Url};
+use crate::config::Config;
 use crate::memory::MemoryBudget;
 use crate::peers::Dialer;
-use crate::peers::local_task::block_on;
 use crate::transport::connection_limits::ConnectionLimits;
 
-/// In the state `auto`, joins the cluster if the directory is empty or its member is `retired`, and returns the identity.
-pub(super) fn join_if_needed(
+/// Opens the data. In the state `auto`, a process without usable data first joins its cluster. A new directory gets the identity
+/// of this member last, when the log is there.
+pub(super) fn open(
     config: &mut Config,
     data: &mut DataDir,
-    retired: Option<Owner>,
+    (memory, limits): (MemoryBudget, ConnectionLimits),
     dialer: &Dialer,
-) -> Result<Option<MemberIdentity>, StartError> {
+) -> Result<(Bootstrap, OpenedData<RealFiles>), StartError> {
     data.finish_moving_aside()?;
-    let stored = data.identity().cloned();
-    let retired = retired.filter(|it| {
-        stored
-            .as_ref()
-            .is_some_and(|own| own.member_id == it.member_id)
-    });
-    if !config.is_managed() || stored.is_some() && retired.is_none() {
-        return Ok(stored);
-    }
-    if std::mem::take(&mut config.force_new_cluster) {
-        // It would bootstrap an empty store in place of the one that the operator means to recover.
-        if stored.is_none() && !config.is_managed_with_others() {
-            return Err(StartError::Bootstrap(
-                "--force-new-cluster: this member has no data to go on with; force a member that has data, or remove the flag to \
-                 begin with an empty store"
-                    .into(),
-            ));
+    let mut must_join = config.is_managed() && (data.identity().is_none() || data.is_retired()?);
+    loop {
+        let identity = match must_join {
+            true => Some(join(config, data, dialer)?),
+            false => data.identity().cloned(),
+        };
+        let (fresh, has_data) = (identity.is_none(), data.identity().is_some());
+        let discover = || discovery::resolve(config).map_err(bootstrap_error);
+        let discovered = fresh.then(discover).transpose()?;
+        let flags = discovered.as_ref().unwrap_or(config);
+        let mut bootstrap = bootstrap(flags, identity.as_ref(), dialer).map_err(bootstrap_error)?;
+        bootstrap.peer_urls = own_urls(flags);
+        check_after_wait(data)?;
+        let mut opened = match recover(config, data, &bootstrap.identity, (memory, limits)) {
+            Err(error) if data.fence()?.is_some() => {
+                return Err(StartError::Data(format!(
+                    "{error}. This member is fenced, and may have acknowledged writes that the other cluster lacks. So it does \
+                     not replace itself: save those writes from another fenced member, and keep these files"
+                )));
+            }
+            Err(error)
+                if config.is_managed_with_others() && has_data && error.is_confirmed_damage() =>
+            {
+                tracing::error!(%error, "the data of this member are damaged, so it replaces itself; check its disk");
+                must_join = true;
+                continue;
+            }
+            opened => opened?,
+        };
+        data.forget_retirement()?;
+        if config.is_managed() || bootstrap.identity.joined.is_some() {
+            data.forget_joining_id()?;
         }
-        tracing::warn!("ignoring --force-new-cluster, because this member has no usable data");
+        if !fresh {
+            prepare_restart(config, (data, &mut opened), &mut bootstrap, dialer)?;
+        }
+        return Ok((bootstrap, opened));
     }
-    if stored.is_none() {
+}
+
+/// Waits until the cluster has this process as a new member, and returns its identity.
+fn join(
+    config: &mut Config,
+    data: &mut DataDir,
+    dialer: &Dialer,
+) -> Result<MemberIdentity, StartError> {
+    let former = data.identity().map(|it| Owner {
+        cluster_id: it.cluster_id,
+        member_id: it.member_id,
+    });
+    if let Some(former) = former {
+        tracing::warn!(
+            member_id = format!("{:x}", former.member_id),
+            "giving up this member id, to rejoin under a new one once this member is listed"
+        );
+    } else {
         // A process must not call itself empty while it has files without an identity.
         recovery::check_empty(data)?;
         if config.initial_cluster_file.is_none() || config.listed_peer_urls().is_ok() {
@@ -54,63 +87,23 @@ pub(super) fn join_if_needed(
         }
     }
     // These errors include their causes.
-    managed::join(config, data, retired, dialer)
-        .map(Some)
-        .map_err(|it| StartError::Bootstrap(it.to_string()))
+    managed::join(config, data, former, dialer).map_err(|it| StartError::Bootstrap(it.to_string()))
 }
 
-/// Opens the data. A new directory gets the identity of this member last, when the log is there. This also clears a
-/// `--force-new-cluster` that must not take effect.
-pub(super) fn open(
-    config: &mut Config,
-    (data, identity): (&mut DataDir, Option<MemberIdentity>),
-    memory: MemoryBudget,
-    limits: ConnectionLimits,
+/// Completes what a member that already had its identity needs to know.
+fn prepare_restart(
+    config: &Config,
+    (data, opened): (&DataDir, &mut OpenedData<RealFiles>),
+    bootstrap: &mut Bootstrap,
     dialer: &Dialer,
-) -> Result<(Bootstrap, OpenedData<RealFiles>), StartError> {
-    let (fresh, has_data) = (identity.is_none(), data.identity().is_some());
-    let discover = || discovery::resolve(config).map_err(bootstrap_error);
-    let discovered = fresh.then(discover).transpose()?;
-    let flags = discovered.as_ref().unwrap_or(config);
-    let mut bootstrap = bootstrap(flags, identity.as_ref(), dialer).map_err(bootstrap_error)?;
-    bootstrap.peer_urls = own_urls(flags);
-    let identity = bootstrap.identity.clone();
-    let store = StoreOptions {
-        values: memory.values,
-        index_bytes_max: memory.index_bytes_max,
-        open_files_max: limits.value_files,
-        ..StoreOptions::default()
-    };
-    let options = (options::wal_options(config, memory), store);
-    let is_replaceable = config.is_managed_with_others();
-    check_after_wait(data)?;
-    let mut opened = match recovery::open(data, &identity, options, Loading::Parallel) {
-        Err(error) if data.yielded()?.is_some_and(|it| it.may_have_writes) => {
-            return Err(StartError::Data(format!(
-                "{error}. This member has yielded to another cluster, and may have acknowledged writes that the other lacks. \
-                 So it does not replace itself: save those writes from another member that has yielded, and keep these files"
-            )));
-        }
-        Err(error) if is_replaceable && has_data && error.is_confirmed_damage() => {
-            tracing::error!(%error, "the data of this member are damaged, so it replaces itself; check its disk");
-            return Err(StartError::Rejoins(Owner {
-                cluster_id: identity.cluster_id,
-                member_id: identity.member_id,
-                is_removed: false,
-            }));
-        }
-        opened => opened?,
-    };
-    if config.is_managed() || identity.joined.is_some() {
-        data.forget_joining_id()?;
-    }
-    if fresh {
-        return Ok((bootstrap, opened));
-    }
-    bootstrap.has_force_flag = config.force_new_cluster && has_data;
-    if bootstrap.has_force_flag {
-        config.force_new_cluster =
-            !config.has_resumed && force(config, (data, &mut opened), &bootstrap, dialer)?;
+) -> Result<(), StartError> {
+    if config.force_new_cluster {
+        force(config, (data, opened), bootstrap.identity.member_id)
+            .map_err(|it| StartError::Data(it.to_string()))?;
+        tracing::warn!(
+            member_id = format!("{:x}", bootstrap.identity.member_id),
+            "forced a new cluster with this member as its only member; remove --force-new-cluster before the next start"
+        );
     }
     if opened.has_empty_log() {
         let discovered = discovery::resolve(config).map_err(bootstrap_error)?;
@@ -120,52 +113,9 @@ pub(super) fn open(
             .check_restored(members, dialer)
             .map_err(bootstrap_error)?;
     }
-    bootstrap.recovered_members = opened.standing()?.members;
-    bootstrap.yielded = data.yielded()?;
-    Ok((bootstrap, opened))
-}
-
-/// Forces a new cluster, unless the flag is left over or the other listed members object. Returns whether it did.
-fn force(
-    config: &Config,
-    (data, opened): (&DataDir, &mut OpenedData<RealFiles>),
-    bootstrap: &Bootstrap,
-    dialer: &Dialer,
-) -> Result<bool, StartError> {
-    let yielded = data.yielded()?;
-    if yielded.as_ref().is_some_and(|it| it.ignores_force) {
-        tracing::error!(
-            "ignoring --force-new-cluster, because this member already had that flag when it yielded. To force it again, \
-             first start it once without the flag"
-        );
-        return Ok(false);
-    }
-    let mut own = opened.standing()?;
-    own.member = Address {
-        id: bootstrap.identity.member_id,
-        name: config.name.clone(),
-        peer_urls: bootstrap.peer_urls.clone(),
-    };
-    (own.history.cluster_id, own.list) = (bootstrap.identity.cluster_id, config.member_list());
-    own.has_yielded = yielded.is_some();
-    let given_up = match config.is_managed() {
-        true => block_on(managed::confirm_forcing(config, own.clone(), dialer))??,
-        false => Some(Vec::new()),
-    };
-    check_after_wait(data)?;
-    let Some(given_up) = given_up else {
-        return Ok(false);
-    };
-    let advertised = config.initial_advertise_peer_urls.iter();
-    own.member.peer_urls = advertised.map(Url::to_string).collect();
-    let overrides = yielded.map_or(0, |it| it.to.history.id);
-    data.forget_yielded()?;
-    opened.force_new_cluster(&Force {
-        own,
-        overrides,
-        given_up,
-    })?;
-    Ok(true)
+    bootstrap.recovered_members = opened.lineage()?.members;
+    bootstrap.fence = data.fence()?;
+    Ok(())
 }
 
 /// Ends the start if an operator has replaced a directory meanwhile.

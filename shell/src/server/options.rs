@@ -10,7 +10,6 @@ use metastore_core::config::{MemberConfig, MemberLimits, SurveyConfig};
 use metastore_core::member::admission::{AdmissionLimits, lease_ttl_seconds_min};
 use metastore_core::watch::HubConfig;
 use metastore_disk::data_dir::MemberIdentity;
-use metastore_disk::wal_file::WalOptions;
 
 use super::Shared;
 use super::connections::ConnectionOptions;
@@ -61,9 +60,8 @@ pub(super) fn member_settings(config: &Config, bootstrap: &Bootstrap) -> MemberC
         survey: SurveyConfig {
             cluster_id: bootstrap.identity.cluster_id,
             peer_urls: bootstrap.peer_urls.clone(),
-            yielded: bootstrap.yielded.clone(),
+            fence: bootstrap.fence.clone(),
             has_wal_dir: config.wal_dir.is_some(),
-            has_force_flag: bootstrap.has_force_flag,
         },
         heartbeat: config.heartbeat_interval,
         election_timeout: config.election_timeout,
@@ -121,20 +119,6 @@ pub(super) fn local_member(config: &Config, bootstrap: &Bootstrap, shared: &Shar
         peer_urls: bootstrap.peer_urls.clone(),
         recovered_members: bootstrap.recovered_members.clone(),
         election_timeout: config.election_timeout,
-    }
-}
-
-/// A start reads one WAL segment at a time into memory, so a segment is no larger than the memory budget of the raft
-/// log.
-pub(super) fn wal_options(config: &Config, memory: MemoryBudget) -> WalOptions {
-    WalOptions {
-        segment_bytes: memory.log_bytes,
-        sync: !config.unsafe_no_fsync,
-        // A start reads the entries while it loads the index.
-        replay_bytes_max: memory
-            .spare_bytes
-            .map_or(u64::MAX, |it| (it / 4).max(memory.log_bytes * 3 / 2)),
-        ..WalOptions::default()
     }
 }
 

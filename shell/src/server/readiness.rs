@@ -43,7 +43,7 @@ pub(super) fn wait_until_voting(
             .any(|it| it.id == member_id && !it.is_learner)
     };
     let votes = |it: &Published| {
-        it.condition.has_yielded
+        it.condition.is_fenced
             || lists(&it.members) && (it.leader.is_none() || lists(&it.committed_members))
     };
     let mut next_report = Instant::now() + READY_TIMEOUT;
@@ -115,6 +115,8 @@ pub(super) fn wait_until_ready(
     wait_for_auth(config, member, queues, stopped)?;
     match readiness.recv_timeout(READY_TIMEOUT) {
         Ok(_) => {}
+        // Its findings say why.
+        Err(RecvTimeoutError::Timeout) if member.published().condition.awaits_majority => {}
         Err(RecvTimeoutError::Timeout) => {
             tracing::warn!(
                 waited = ?READY_TIMEOUT,

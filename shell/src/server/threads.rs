@@ -12,7 +12,6 @@ use metastore_core::config::MemberConfig;
 use metastore_core::member::{Input, Member, Recovered, Stop};
 use metastore_core::mvcc::View;
 use metastore_core::state::published::Published;
-use metastore_core::survey::joiner::Owner;
 use metastore_disk::files::Files;
 use metastore_disk::store::StoreFiles;
 use metastore_disk::wal_file::Wal;
@@ -63,8 +62,8 @@ const WAL_FAILED: &str =
 
 /// The choices of an operator whose cluster has lost writes that this member still has.
 const AFTER_LOST_WRITES: &str = "To go on without the lost writes, remove this member and add it again with an empty data \
-                                 directory; to go on with them, stop all others, start this one with --force-new-cluster, \
-                                 and add the others again";
+                                 directory; to go on with them, stop all others, run `metastore force-new-cluster` on \
+                                 this directory, start this member, and add the others again";
 
 /// Logged when this member has applied an entry that its leader does not have.
 fn diverged(leader: u64, index: u64) -> String {
@@ -207,29 +206,14 @@ impl MemberThread {
 /// Logs why the member with this id has stopped, and returns what that means for the server.
 fn report_stop(member_id: u64, reason: Stop) -> Stopped {
     let (text, place) = match reason {
-        Stop::Yielded(_) => unreachable!("a member that has yielded keeps running"),
-        Stop::Resumes => {
-            tracing::warn!(
-                "restarting to serve again, because this cluster had removed the member to whose force this one has yielded"
-            );
-            return Stopped::Resumes;
-        }
+        Stop::Fenced(_) => unreachable!("a fenced member keeps running"),
         Stop::LoadsSnapshot => {
             tracing::warn!(
                 "restarting to load the leader's snapshot, because it does not fit into memory beside the old state"
             );
-            return Stopped::Resumes;
+            return Stopped::Restarts;
         }
-        Stop::Retired {
-            cluster_id,
-            is_removed,
-        } => {
-            return Stopped::Rejoins(Owner {
-                cluster_id,
-                member_id,
-                is_removed,
-            });
-        }
+        Stop::Retired => return Stopped::Restarts,
         Stop::Removed => {
             tracing::warn!("{REMOVED}");
             return Stopped::Removed;

@@ -278,10 +278,10 @@ impl ThreadWatches {
         Some(at.saturating_sub(self.origin.elapsed()))
     }
 
-    /// Handles new views and timeouts. The streams of a member that is corrupt or has yielded end.
+    /// Handles new views and timeouts. The streams of a member that is corrupt or is fenced end.
     fn poll(&mut self) {
         let ends = |it: &Published| {
-            it.condition.has_yielded || it.condition.corruption == Corruption::Confirmed
+            it.condition.is_fenced || it.condition.corruption == Corruption::Confirmed
         };
         if ends(&self.streams.source().newest()) {
             self.streams.end();

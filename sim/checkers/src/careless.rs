@@ -27,7 +27,7 @@ pub const PRODUCTION_MACHINES: usize = 5;
 /// The number of all machines.
 pub const MACHINES: usize = PRODUCTION_MACHINES + 3;
 
-/// The command line of a machine, which always advertises its own address.
+/// The command line of a machine.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Flags {
     /// `--name`.
@@ -36,8 +36,10 @@ pub struct Flags {
     pub list: Vec<(String, usize)>,
     /// Whether `--initial-cluster-state auto` was left out. That happens only on a machine with data.
     pub is_manual: bool,
-    /// `--force-new-cluster`.
+    /// `--force-new-cluster`. Only a manual member has it.
     pub forces: bool,
+    /// Whether `--initial-advertise-peer-urls` was dropped. Otherwise it is the machine's address. Only a manual member drops it.
+    pub omits_url: bool,
 }
 
 /// The faults of the network.
@@ -66,8 +68,10 @@ pub struct Status {
     pub desired: BTreeSet<String>,
     /// The id of its leader.
     pub leader: Option<u64>,
-    /// Whether it has yielded.
-    pub has_yielded: bool,
+    /// Whether it is fenced.
+    pub is_fenced: bool,
+    /// Whether it says that it waits for a majority of its list.
+    pub awaits_majority: bool,
     /// Whether it reports a critical conflict with another cluster or with other data.
     pub has_conflict: bool,
 }
@@ -111,6 +115,10 @@ pub trait Site {
     fn take_snapshot(&mut self, machine: usize) -> bool;
     /// Replaces a volume with the last snapshot, for a cluster of the listed members.
     fn restore(&mut self, machine: usize, flags: &Flags);
+    /// Runs `metastore force-new-cluster` with the machine's address. The volume has a member.
+    fn force(&mut self, machine: usize);
+    /// Runs `metastore unfence`. The volume has a member, which is fenced.
+    fn unfence(&mut self, machine: usize);
     /// Changes the value of a write in the WAL, with valid checksums. Returns whether the WAL has that write.
     fn forge(&mut self, machine: usize, write: u64) -> bool;
     /// The writes that are anywhere on a volume, except in the files of former members.

@@ -3,13 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use metastore_checkers::careless::{self, Flags};
+use metastore_checkers::careless::{self, Flags, MACHINES};
 use metastore_core::api::join::ClusterDescription;
-use metastore_core::api::standing::Yielded;
+use metastore_core::api::standing::Fence;
+use metastore_core::member::joiner::Owner;
 use metastore_core::member::{Member, Recovered};
-use metastore_core::raft::{self, RESTORED_INDEX};
+use metastore_core::raft::{self, Force, RESTORED_INDEX};
 use metastore_core::state::StateView;
-use metastore_core::survey::joiner::Owner;
 
 use super::process::{Process, Role};
 use crate::clients::backups::restored_checkpoint;
@@ -34,7 +34,8 @@ pub(super) struct Volume {
     pub(super) owner: Owner,
     /// The cluster as the owner has found it, unless it was restored.
     pub(super) joined: Option<ClusterDescription>,
-    pub(super) yielded: Option<Yielded>,
+    pub(super) fence: Option<Fence>,
+    pub(super) is_retired: bool,
 }
 
 /// The peer URL of a machine.
@@ -44,6 +45,11 @@ pub(super) fn url(machine: usize) -> String {
 
 pub(super) fn machine_at(url: &str) -> usize {
     url.parse().expect("every URL is that of a machine")
+}
+
+/// The peer URL that the process on a machine advertises. The default leads nowhere.
+pub(super) fn advertised(machine: usize, flags: &Flags) -> String {
+    url(if flags.omits_url { MACHINES } else { machine })
 }
 
 /// The list that a member publishes.
@@ -56,7 +62,7 @@ impl Machine {
     pub(super) fn member(&self) -> Option<&Member> {
         match &self.process.as_ref()?.role {
             Role::Member(member) => Some(member),
-            Role::Joining(..) | Role::Forcing(_) => None,
+            Role::Joining(..) => None,
         }
     }
 
@@ -79,7 +85,8 @@ impl Volume {
             ),
             owner,
             joined,
-            yielded: None,
+            fence: None,
+            is_retired: false,
         }
     }
 
@@ -99,7 +106,6 @@ impl Volume {
         let owner = Owner {
             cluster_id: id("cluster"),
             member_id: id(&url(machine)),
-            is_removed: false,
         };
         let mut volume = Self::new(owner, None, rng);
         volume.disk.open().expect(INTACT);
@@ -115,8 +121,15 @@ impl Volume {
             disk: self.disk.copy(Rng::new(rng.next_u64(), "copy")),
             owner: self.owner,
             joined: self.joined.clone(),
-            yielded: self.yielded.clone(),
+            fence: self.fence.clone(),
+            is_retired: self.is_retired,
         }
+    }
+
+    pub(super) fn force(&mut self, force: &Force) {
+        self.disk.open_forced(force).expect(INTACT);
+        self.disk.crash();
+        (self.fence, self.is_retired) = (None, false);
     }
 
     pub(super) fn forge(&mut self, write: u64) -> bool {

@@ -12,7 +12,7 @@ use metastore_core::raft::PeerMessage;
 use metastore_core::state::cluster::VERSION;
 use metastore_core::storage::directories::Directories;
 
-use super::machine::{machine_at, url};
+use super::machine::{advertised, machine_at};
 use super::process::Role;
 use super::{ELECTION_TIMEOUT, Machines};
 
@@ -64,7 +64,7 @@ impl Machines<'_> {
             .filter(|it| it.0 == named)
             .map_or(named, |it| it.1);
         let is_open = network.cut_off.contains(&from) == network.cut_off.contains(&to);
-        (is_open && network.unresolved != Some(named)).then_some(to)
+        (is_open && network.unresolved != Some(named) && to < MACHINES).then_some(to)
     }
 
     /// The peer URLs that the member on a machine has for another one.
@@ -113,7 +113,10 @@ impl Machines<'_> {
             is_answering: process.is_some(),
         };
         address
-            .check(self.process_on(sender).map_or(0, |it| it.1), &[url(sender)])
+            .check(
+                self.process_on(sender).map_or(0, |it| it.1),
+                &[advertised(sender, &self.machines[sender].flags)],
+            )
             .is_ok()
     }
 
@@ -220,7 +223,6 @@ impl Machines<'_> {
             Arrival::Question(call, question) => {
                 let answer = match &mut process.role {
                     Role::Joining(joiner, _) => joiner.answer(&question),
-                    Role::Forcing(forcer) => forcer.answer(&question),
                     Role::Member(member) => member.answer(&question),
                 };
                 self.handle(at, Input::Question(Question::clone(&question).into()));

@@ -1,4 +1,4 @@
-//! A process, which goes through the same steps as the server: it joins or is forced, and then runs its member.
+//! A process, which goes through the same steps as the server: it joins, and then runs its member.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -6,18 +6,16 @@ use std::time::Duration;
 
 use metastore_checkers::careless::Site;
 use metastore_core::api::command::MemberAttributes;
-use metastore_core::api::history::{Address, Position};
 use metastore_core::api::join::Answer;
 use metastore_core::api::standing::Findings;
 use metastore_core::config::{AutoCompaction, MemberConfig, MemberLimits, SurveyConfig};
-use metastore_core::member::{Input, Member, Output, Recovered, Report, Stop};
-use metastore_core::raft::{self, Force};
+use metastore_core::member::joiner::{self, Joiner, Owner};
+use metastore_core::member::{Input, Member, Output, Report, Stop};
+use metastore_core::raft::Force;
 use metastore_core::state::cluster::VERSION;
 use metastore_core::storage::directories::Directories;
-use metastore_core::survey::forcer::{self, Forcer};
-use metastore_core::survey::joiner::{self, Joiner, Owner};
 
-use super::machine::{Volume, member_list, url};
+use super::machine::{Volume, advertised, member_list, url};
 use super::{ELECTION_TIMEOUT, Machines};
 
 /// The pause between the rounds of a process whose member has not started.
@@ -33,7 +31,7 @@ pub(super) struct Process {
     pub(super) id: u64,
     pub(super) role: Role,
     pub(super) wakes_at: Option<Duration>,
-    /// The number of the round that a joiner or a forcer is in, the calls that are still open, and the answers.
+    /// The number of the round that a joiner is in, the calls that are still open, and the answers.
     pub(super) round: Option<(u64, usize, Answers)>,
     /// The directory ids that its handshakes list, and the processes whose handshake it has received.
     pub(super) directories: Directories,
@@ -47,44 +45,30 @@ pub(super) struct Process {
 pub(super) enum Role {
     /// With the owner of the data that it cannot use.
     Joining(Box<Joiner>, Option<Owner>),
-    Forcing(Box<Forcer>),
     Member(Box<Member>),
 }
 
 impl Machines<'_> {
-    pub(super) fn start_process(&mut self, at: usize) {
+    /// A process `is_restart` if it has replaced an earlier one by itself.
+    pub(super) fn start_process(&mut self, at: usize, is_restart: bool) {
         let machine = &mut self.machines[at];
         let Some(volume) = &mut machine.volume else {
             return self.start_joiner(at, None);
         };
-        let is_left_over = volume.yielded.as_ref().is_some_and(|it| it.ignores_force);
-        let forces = machine.flags.forces && !is_left_over;
-        if !forces || machine.flags.is_manual {
-            let given_up = forces.then(Vec::new);
-            return self.start_member(at, given_up);
+        let flags = &machine.flags;
+        if volume.is_retired && !flags.is_manual {
+            let former = volume.owner;
+            return self.start_joiner(at, Some(former));
         }
-        let Recovered {
-            checkpoint, log, ..
-        } = volume.disk.open().expect("an intact disk");
-        volume.disk.crash();
-        let mut own =
-            raft::standing_of(&log, checkpoint.as_ref().map(|it| &*it.1)).expect("an intact disk");
-        (own.history.cluster_id, own.list) = (volume.owner.cluster_id, member_list(&machine.flags));
-        own.has_yielded = volume.yielded.is_some();
-        own.member = self.address(at);
-        self.begin(
-            at,
-            Role::Forcing(Forcer::new(own, self.now, ELECTION_TIMEOUT).into()),
-        );
-    }
-
-    fn address(&self, at: usize) -> Address {
-        let machine = &self.machines[at];
-        Address {
-            id: machine.volume.as_ref().map_or(0, |it| it.owner.member_id),
-            name: machine.flags.name.clone(),
-            peer_urls: vec![url(at)],
+        volume.is_retired = false;
+        if flags.forces && !is_restart {
+            volume.force(&Force {
+                member_id: volume.owner.member_id,
+                peer_urls: vec![advertised(at, flags)],
+                has_given_urls: !flags.omits_url,
+            });
         }
+        self.start_member(at);
     }
 
     fn begin(&mut self, at: usize, role: Role) {
@@ -114,27 +98,9 @@ impl Machines<'_> {
         self.begin(at, Role::Joining(joiner.into(), former));
     }
 
-    /// With `given_up`, the member is forced first.
-    fn start_member(&mut self, at: usize, given_up: Option<Vec<Position>>) {
-        let mut force = Force::default();
-        force.own.member = self.address(at);
-        let volume = self.machines[at]
-            .volume
-            .as_mut()
-            .expect("a member has data");
-        let recovered = match given_up {
-            Some(given_up) => {
-                let overrides = volume.yielded.take().map_or(0, |it| it.to.history.id);
-                let recovered = volume.disk.open_forced(Force {
-                    overrides,
-                    given_up,
-                    ..force
-                });
-                self.tell(format!("  machine {at} is forced"));
-                recovered
-            }
-            None => volume.disk.open(),
-        };
+    fn start_member(&mut self, at: usize) {
+        let volume = self.machines[at].volume.as_mut();
+        let recovered = volume.expect("a member has data").disk.open();
         let member = Member::new(
             self.settings(at),
             recovered.expect("an intact disk"),
@@ -150,7 +116,8 @@ impl Machines<'_> {
             disk,
             owner,
             joined,
-            yielded,
+            fence,
+            ..
         } = self.machines[at]
             .volume
             .as_ref()
@@ -171,10 +138,9 @@ impl Machines<'_> {
             known_members: members(joined.map(|it| &it.members)),
             survey: SurveyConfig {
                 cluster_id: owner.cluster_id,
-                peer_urls: vec![url(at)],
-                yielded: yielded.clone(),
+                peer_urls: vec![advertised(at, flags)],
+                fence: fence.clone(),
                 has_wal_dir: false,
-                has_force_flag: flags.forces,
             },
             heartbeat: ELECTION_TIMEOUT / 5,
             election_timeout: ELECTION_TIMEOUT,
@@ -197,7 +163,6 @@ impl Machines<'_> {
             Role::Joining(joiner, _) => {
                 joiner.begin_round(self.now, &member_list(&machine.flags), &[url(at)])
             }
-            Role::Forcing(forcer) => forcer.question(),
         };
         process.round = Some((number, urls.len(), Vec::new()));
         process.wakes_at = Some(
@@ -223,12 +188,11 @@ impl Machines<'_> {
                         let owner = Owner {
                             cluster_id: cluster.id,
                             member_id: machine.joining_id.take().expect("it has asked with one"),
-                            is_removed: false,
                         };
                         let words = format!("  machine {at} becomes {owner:x?}");
                         machine.volume = Some(Volume::new(owner, Some(cluster), &mut self.rng));
                         self.tell(words);
-                        self.start_member(at, None);
+                        self.start_member(at);
                     }
                     joiner::Decision::DrawNewId => {
                         machine.joining_id = None;
@@ -243,11 +207,6 @@ impl Machines<'_> {
                     }
                 }
             }
-            Role::Forcing(forcer) => match forcer.end_round(self.now, &answers) {
-                Some(forcer::Decision::Force(given_up)) => self.start_member(at, Some(given_up)),
-                Some(_) => self.start_member(at, None),
-                None => {}
-            },
             Role::Member(_) => unreachable!("the core has the rounds of a member"),
         }
     }
@@ -276,11 +235,11 @@ impl Machines<'_> {
         let (wakes_at, published) = (member.poll_timeout(), member.published());
         let mut members = published.committed_members.iter();
         let votes = members.any(|it| it.id == member.id() && !it.is_learner && !it.name.is_empty());
-        let has_yielded = published.condition.has_yielded;
+        let is_fenced = published.condition.is_fenced;
         let process = machine.process.as_mut().expect("it has made a step");
         process.wakes_at = wakes_at;
         process.serves_clients |=
-            has_yielded || votes && (process.is_ready || self.now >= process.began + READY_TIMEOUT);
+            is_fenced || votes && (process.is_ready || self.now >= process.began + READY_TIMEOUT);
     }
 
     fn perform(&mut self, at: usize, output: Output) -> Option<Input> {
@@ -301,33 +260,15 @@ impl Machines<'_> {
             Output::AttributesPublished => process.is_ready = true,
             Output::Directories(check) => process.directories.clone_from(&check.known),
             Output::Findings(findings) => process.findings = findings,
-            Output::Stop(Stop::Yielded(yielded)) => {
-                volume.yielded = Some(Clone::clone(&yielded));
-                self.tell(format!("  machine {at}: {yielded:x?}"));
+            Output::Stop(Stop::Fenced(fence)) => {
+                volume.fence = Some(Clone::clone(&fence));
+                self.tell(format!("  machine {at}: {fence:x?}"));
             }
-            Output::Stop(Stop::Resumes) => {
-                volume.yielded = None;
+            Output::Stop(reason @ (Stop::LoadsSnapshot | Stop::Retired)) => {
+                volume.is_retired = reason == Stop::Retired;
                 machine.end_process();
-                self.tell(format!("  machine {at} resumes"));
-                self.start_process(at);
-            }
-            Output::Stop(Stop::LoadsSnapshot) => {
-                machine.end_process();
-                self.tell(format!("  machine {at} loads a snapshot"));
-                self.start_process(at);
-            }
-            Output::Stop(Stop::Retired {
-                cluster_id,
-                is_removed,
-            }) => {
-                let former = Owner {
-                    cluster_id,
-                    is_removed,
-                    ..volume.owner
-                };
-                machine.end_process();
-                self.tell(format!("  machine {at} retires"));
-                self.start_joiner(at, Some(former));
+                self.tell(format!("  machine {at} restarts: {reason:?}"));
+                self.start_process(at, true);
             }
             Output::Stop(
                 Stop::Removed

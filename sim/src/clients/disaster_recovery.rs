@@ -32,9 +32,11 @@ pub(crate) fn force(cluster: &Cluster, id: u64, rng: &mut Rng) -> Result<(), Str
     let has_uncommitted = log.entries.last().map(|it| it.log_id) > log.committed;
     let expected = raft::replay(checkpoint, log).map_err(|it| it.to_string())?;
     disk.crash();
-    let mut force = Force::default();
-    (force.own.member.id, force.own.member.peer_urls) = (id, vec!["http://alone".into()]);
-    let mut recovered = disk.open_forced(force)?;
+    let mut recovered = disk.open_forced(&Force {
+        member_id: id,
+        peer_urls: vec!["http://alone".into()],
+        has_given_urls: true,
+    })?;
     if rng.permille(500) {
         // The flag is needed only once, also if the member did not get to run.
         disk.crash();
@@ -148,7 +150,7 @@ fn serve(
         if published.alarms().next().is_none() && rng.permille(200) {
             lone.check_auto_compaction(&put)?;
         }
-        lone.member.validate();
+        lone.member.inspect().validate();
         expected = lone.member.published().view.clone();
         disk.crash();
     }

@@ -9,7 +9,6 @@ use std::sync::Arc;
 use std::sync::Mutex;
 use std::time::Duration;
 
-use metastore_core::api::standing::Standing;
 use metastore_core::config::ValueConfig;
 use metastore_core::member::Recovered;
 use metastore_core::raft::Force;
@@ -162,13 +161,10 @@ impl Disk {
         self.keep_open(opened)
     }
 
-    /// Like [`Disk::open`], but with `--force-new-cluster`. Of the standing in `force`, only the member is used.
-    pub(crate) fn open_forced(&mut self, mut force: Force) -> Result<Recovered, String> {
+    /// Like [`Disk::open`], but with `--force-new-cluster`.
+    pub(crate) fn open_forced(&mut self, force: &Force) -> Result<Recovered, String> {
         let mut opened = self.recover()?;
-        let member = std::mem::take(&mut force.own.member);
-        let own = opened.standing().map_err(|it| it.to_string())?;
-        force.own = Standing { member, ..own };
-        let forced = opened.force_new_cluster(&force);
+        let forced = opened.force_new_cluster(force);
         forced.map_err(|it| it.to_string())?;
         self.keep_open(opened)
     }

@@ -84,7 +84,7 @@ impl StateSummary {
         Self {
             applied: published.applied,
             revision: published.view.revision(),
-            state_hash: member.state_hash(),
+            state_hash: member.inspect().state_hash(),
             api_hash: published.hash(),
             bytes_in_use: published.bytes_in_use,
             leader: published.leader,
@@ -148,7 +148,7 @@ pub(crate) async fn drive(cluster: Rc<Cluster>, process: Rc<Process>, mut member
             }
         }
         let load = Load {
-            log_bytes: member.log_bytes(),
+            log_bytes: member.inspect().log_bytes(),
             pending: process.pending.borrow().len(),
         };
         if let Err(failure) = cluster.bounds.hold(load) {
@@ -180,10 +180,10 @@ fn step(
             .disk(process.id)
             .borrow()
             .without_reads(|| member.handle(at, input));
-        process.is_deleting.set(member.is_deleting());
+        process.is_deleting.set(member.inspect().is_deleting());
         process
             .deleting_steps
-            .update(|it| it + u64::from(member.is_deleting()));
+            .update(|it| it + u64::from(member.inspect().is_deleting()));
     }
     observe_membership(cluster, process, member);
     let removed = perform(cluster, process, member);
@@ -230,13 +230,14 @@ fn perform(cluster: &Rc<Cluster>, process: &Rc<Process>, member: &mut Member) ->
             Output::Compacted { revision } => cluster.check_compacted(process, member, revision),
             Output::Login { .. } => {}
             Output::AttributesPublished => process.is_unannounced.set(false),
-            Output::Stop(Stop::Removed | Stop::Retired { .. }) => removed = true,
+            Output::Stop(Stop::Removed | Stop::Retired) => removed = true,
             Output::Ask {
                 round,
                 urls,
                 question,
             } => cluster.ask(process, round, urls, &question),
-            Output::Findings(_) | Output::Stop(Stop::Yielded(_) | Stop::Resumes) => {
+            Output::Findings(it) if it.conflicts.is_empty() && it.refused_leaders.is_empty() => {}
+            Output::Findings(_) | Output::Stop(Stop::Fenced(_)) => {
                 let details = format!("m{} has found another history", process.id);
                 cluster.fail(Failure::new("one-history", details));
             }
@@ -360,7 +361,7 @@ fn publish(cluster: &Cluster, process: &Process, member: &Member, published: Arc
         published.leader
     ));
     sentences::applied(&cluster.trace, process, &published);
-    coverage::publishes(cluster, process, &published, member.leads());
+    coverage::publishes(cluster, process, &published, member.inspect().leads());
     if let Some(leader) = published.leader
         && cluster.nodes.borrow().state(leader).is_none()
     {
@@ -370,7 +371,7 @@ fn publish(cluster: &Cluster, process: &Process, member: &Member, published: Arc
     cluster.observe(process, &published);
     cluster.check_quorum(published.applied);
     if published.applied.is_multiple_of(VALIDATE_EVERY) {
-        member.validate();
+        member.inspect().validate();
     }
     process.published.show(published);
     if cluster.is_held_back(process) {
@@ -381,16 +382,16 @@ fn publish(cluster: &Cluster, process: &Process, member: &Member, published: Arc
 /// Shows the checkers what a member knows of the membership, if that has changed.
 fn observe_membership(cluster: &Rc<Cluster>, process: &Process, member: &Member) {
     let published = member.published();
-    let leads = member.leads();
+    let leads = member.inspect().leads();
     if process.leads.get() != leads {
         sentences::leads(&cluster.trace, process.id, published.term, leads);
         coverage::leads(cluster, process, published.term, leads);
     }
     let mut seen = process.seen_membership.get();
-    if seen.is_unchanged(member.memberships_at(), published.term, leads) {
+    if seen.is_unchanged(member.inspect().memberships_at(), published.term, leads) {
         return;
     }
-    let (applied, newest) = member.memberships();
+    let (applied, newest) = member.inspect().memberships();
     let configuration = Configuration::of(&applied);
     let own = configuration
         .as_ref()
@@ -399,7 +400,7 @@ fn observe_membership(cluster: &Rc<Cluster>, process: &Process, member: &Member)
         !peer.added_as_voter || voters.iter().all(|it| it.contains(&process.id))
     });
     assert_eq!(
-        member.has_finished_joining(),
+        member.inspect().has_finished_joining(),
         has_joined,
         "a new voter is ready once it votes"
     );

@@ -191,7 +191,7 @@ impl Cluster {
             Ok(member) => member,
             Err(error) => return self.fail(Failure::new("recovery", error.to_string())),
         };
-        member.validate();
+        member.inspect().validate();
         let published = PublishedViews::new(Arc::new(member.published().clone()));
         let process = Rc::new(Process {
             id,

@@ -113,8 +113,8 @@ pub(super) fn inputs(
                 batch.request(token, ClientRequest::StepDown);
             }
             Call::Summarize(answer) => {
-                member.validate();
-                process.kept.replace(member.kept());
+                member.inspect().validate();
+                process.kept.replace(member.inspect().kept());
                 answer.push(StateSummary::of(member));
             }
             Call::LockCallEnded(call, end) => batch.push(Input::LockCallEnded { call, end }),

@@ -123,7 +123,7 @@ impl Monitor for Checkpoints {
 
     fn end_step(&mut self, step: &Step<'_>, member: &Member) -> Verdict {
         ensure!(
-            self.dropped == self.durable || member.has_unloaded_entries(),
+            self.dropped == self.durable || member.inspect().has_unloaded_entries(),
             "it keeps the WAL that a checkpoint covers: {self:?}"
         );
         ensure!(

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use metastore_core::api::condition::{ClientPolicy, Reason};
+use metastore_core::api::{self, condition::ClientPolicy};
 use metastore_core::member::{Input, Member, Output};
 use metastore_core::raft::message::{Body, Forwarded};
 
@@ -14,6 +14,11 @@ pub(super) struct Condition {
     others_served: Option<Duration>,
     /// Since when the member has had no leader, and has heard nothing at all.
     isolated_since: Option<Duration>,
+}
+
+/// Whether one of the rules against a split brain closes the member, which needs no word of its peers.
+fn is_withheld(condition: api::condition::Condition) -> bool {
+    condition.is_fenced || condition.awaits_majority
 }
 
 impl Monitor for Condition {
@@ -36,7 +41,7 @@ impl Monitor for Condition {
         {
             let reason = new.condition.reason();
             ensure!(
-                reason == Some(Reason::Yielded) || self.others_served.is_some(),
+                is_withheld(new.condition) || self.others_served.is_some(),
                 "it closes for the reason {reason:?}, but nobody has said that the others serve"
             );
         }
@@ -46,7 +51,7 @@ impl Monitor for Condition {
     fn end_step(&mut self, step: &Step<'_>, member: &Member) -> Verdict {
         let (published, condition) = (step.published, step.published.condition);
         let needs_others = || {
-            let (_, newest) = member.memberships();
+            let (_, newest) = member.inspect().memberships();
             newest
                 .membership()
                 .voter_ids()
@@ -58,7 +63,7 @@ impl Monitor for Condition {
             && needs_others();
         self.isolated_since = is_isolated.then(|| self.isolated_since.unwrap_or(step.now));
         // A step may end before its last round.
-        if condition.has_yielded || member.poll_timeout() == Some(step.now) {
+        if is_withheld(condition) || member.poll_timeout() == Some(step.now) {
             return Ok(());
         }
         ensure!(
@@ -74,7 +79,7 @@ impl Monitor for Condition {
 
     fn deadline(&self, step: &Step<'_>) -> Option<(Duration, &'static str)> {
         let (condition, timeout) = (step.published.condition, step.config.election_timeout);
-        let is_closed = condition.is_closed() && !condition.has_yielded;
+        let is_closed = condition.is_closed() && !is_withheld(condition);
         let opens = self
             .others_served
             .filter(|_| is_closed)

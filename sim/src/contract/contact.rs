@@ -131,8 +131,8 @@ impl Monitor for Contact {
             self.held.clear();
         }
         // The last view may still list a member whose removal is in the log. That member is no longer asked.
-        let (applied_at, newest_at) = member.memberships_at();
-        let changing = (applied_at != newest_at).then(|| member.memberships());
+        let (applied_at, newest_at) = member.inspect().memberships_at();
+        let changing = (applied_at != newest_at).then(|| member.inspect().memberships());
         let is_leaving = |id: &u64| {
             changing.as_ref().is_some_and(|(applied, newest)| {
                 applied.membership().get_node(id).is_some()
@@ -144,7 +144,7 @@ impl Monitor for Contact {
         // Without peers, its questions cannot be seen.
         self.has_doubts |= !has_peers;
         let is_known = |id: &u64| {
-            let memberships: [_; 2] = member.memberships().into();
+            let memberships: [_; 2] = member.inspect().memberships().into();
             memberships
                 .iter()
                 .any(|it| it.membership().get_node(id).is_some())

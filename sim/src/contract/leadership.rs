@@ -125,15 +125,17 @@ impl Monitor for Leadership {
                 .iter()
                 .any(|it| it.id == config.id && !it.is_learner);
             ensure!(
-                !votes || member.leads() || timeouts_since(since) < u128::from(2 * GRACE_TIMEOUTS),
+                !votes
+                    || member.inspect().leads()
+                    || timeouts_since(since) < u128::from(2 * GRACE_TIMEOUTS),
                 "it is corrupt and never campaigns, although there is no leader"
             );
         }
-        if self.first_led.is_none() && member.leads() {
+        if self.first_led.is_none() && member.inspect().leads() {
             self.first_led = Some(now);
         }
         if std::mem::take(&mut self.has_sent_unverified) {
-            let (applied, newest) = member.memberships();
+            let (applied, newest) = member.inspect().memberships();
             let mut configs = [&applied, &newest]
                 .into_iter()
                 .flat_map(|it| it.membership().get_joint_config());

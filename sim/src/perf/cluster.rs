@@ -199,7 +199,12 @@ impl Cluster {
 
     /// Whether all members have the same state.
     pub(crate) fn agrees(&self) -> bool {
-        let state = |node: &Node| (node.member.published().applied, node.member.state_hash());
+        let state = |node: &Node| {
+            (
+                node.member.published().applied,
+                node.member.inspect().state_hash(),
+            )
+        };
         let mut all = self.nodes.values().map(state);
         let first = all.next();
         all.all(|other| Some(other) == first)

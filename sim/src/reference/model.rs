@@ -289,6 +289,9 @@ impl Model {
         }
         let oldest = self.attributes.values().map(|it| it.version).min();
         self.cluster.version = self.cluster.version.max(oldest.unwrap_or(0));
+        // These members have no list, so any voter is enough.
+        let mut started = self.attributes.keys();
+        self.cluster.has_had_majority |= started.any(|id| !self.non_voters.contains(id));
     }
 
     fn header(&self) -> Option<ResponseHeader> {

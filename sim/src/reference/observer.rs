@@ -189,7 +189,7 @@ impl Cluster {
         if before == Some(applied) || !self.has_reference_for(process.id) {
             return;
         }
-        let (reference, state) = (self.reference.borrow(), member.whole_state());
+        let (reference, state) = (self.reference.borrow(), member.inspect().whole_state());
         let mut checked = reference.check_state(&state);
         let previous = before.and_then(|it| reference.at(it));
         let is_due = previous.is_none_or(|it| it.kv.compact_revision() != state.compact_revision)

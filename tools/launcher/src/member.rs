@@ -24,6 +24,8 @@ pub struct Member {
     pub peer: SocketAddr,
     /// The peer URL to advertise instead of `peer`, such as that of a proxy.
     pub advertised_peer_url: Option<String>,
+    /// Whether `--initial-advertise-peer-urls` is left out.
+    pub omits_peer_url: bool,
     /// `--initial-cluster`. With `None`, the member bootstraps a cluster of its own.
     pub initial_cluster: Option<String>,
     /// `--initial-cluster-file`, which takes the place of `--initial-cluster`.
@@ -66,6 +68,7 @@ impl Member {
             client,
             peer,
             advertised_peer_url: None,
+            omits_peer_url: false,
             initial_cluster: None,
             initial_cluster_file: None,
             initial_cluster_state: "new",
@@ -89,6 +92,7 @@ impl Member {
         let alone = || initial_cluster([self]);
         let members = self.initial_cluster.clone().unwrap_or_else(alone);
         let (client, state) = (self.client_url(), self.initial_cluster_state);
+        let advertised = format!("--initial-advertise-peer-urls={}", self.peer_url());
         let mut command = clean_command(&self.program);
         command
             .arg(format!("--name={}", self.name))
@@ -99,7 +103,7 @@ impl Member {
                 "--listen-peer-urls={}://{}",
                 self.scheme, self.peer
             ))
-            .arg(format!("--initial-advertise-peer-urls={}", self.peer_url()))
+            .args((!self.omits_peer_url).then_some(advertised))
             .arg(match &self.initial_cluster_file {
                 Some(path) => format!("--initial-cluster-file={}", path.display()),
                 None => format!("--initial-cluster={members}"),

@@ -92,7 +92,13 @@ fn entries_of_the_term_of_the_checkpoint_stay() {
 /// the new membership and the new history, both committed.
 fn assert_forces_new_cluster(mut disk: Vec<Record>, purged: LogId) {
     let mut recovered = recover(&disk, purged);
-    disk.extend(force_new_cluster(&mut recovered, &Force::default(), 7));
+    let lineage = crate::lineage_of(&recovered, None).unwrap();
+    disk.extend(force_new_cluster(
+        &mut recovered,
+        lineage,
+        &Force::default(),
+        7,
+    ));
     let alone = recovered
         .committed
         .expect("the new membership is committed");

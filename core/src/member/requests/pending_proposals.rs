@@ -27,8 +27,6 @@ pub(crate) enum Proposer {
     Attributes,
     /// This member, for the result of its copy check.
     CopyCheck,
-    /// The leader, for the entry that marks a rollback. No other leader may append it.
-    Survey,
     /// The leader, for the voters that do not answer it.
     Absences,
     /// Boxed, so that the proposals of other clients stay small.

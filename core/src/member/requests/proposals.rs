@@ -290,10 +290,7 @@ impl Proposals {
             | Proposer::CopyCheck
             | Proposer::LockKeys(_) => !is_expired,
             Proposer::Remote { .. } => includes_remote,
-            Proposer::Lessor(_)
-            | Proposer::AutoCompaction
-            | Proposer::Survey
-            | Proposer::Absences => false,
+            Proposer::Lessor(_) | Proposer::AutoCompaction | Proposer::Absences => false,
         };
         if is_repeated {
             proposal.state = ProposalState::Queued;

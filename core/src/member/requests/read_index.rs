@@ -47,8 +47,6 @@ pub(crate) struct ReadIndex {
     retry_at: Duration,
     /// The pause after the next failure.
     retry_pause: Duration,
-    /// The number of read indexes that this process has obtained.
-    confirmed: u64,
 }
 
 struct Waiter {
@@ -112,7 +110,6 @@ impl ReadIndex {
             next_number: first_request_id(incarnation) + 1,
             retry_at: Duration::ZERO,
             retry_pause: RETRY_PAUSE_MIN,
-            confirmed: 0,
         }
     }
 
@@ -128,19 +125,6 @@ impl ReadIndex {
             deadline: cx.request_deadline(),
             client: ReadClient::Reads(tokens),
         });
-    }
-
-    /// See [`Standing::confirmed_reads`](crate::api::standing::Standing::confirmed_reads).
-    pub(crate) fn confirmed(&self) -> u64 {
-        self.confirmed
-    }
-
-    /// Queues a read that has no client, unless another read is waiting.
-    pub(crate) fn confirm_quorum(&mut self, cx: &mut Context) {
-        let is_read = |it: &Waiter| matches!(it.client, ReadClient::Reads(_));
-        if cx.leader().is_some() && !self.waiting.iter().any(is_read) {
-            self.handle_reads(cx, Vec::new());
-        }
     }
 
     /// Queues lease requests for this leader's next quorum check.
@@ -407,7 +391,6 @@ impl ReadIndex {
             "a read index serves only the requests to the same leader"
         );
         self.retry_pause = RETRY_PAUSE_MIN;
-        self.confirmed += 1;
         let mut waiters = self.take_up_to(number);
         waiters.retain(|waiter| {
             let ReadClient::Member { member, number } = waiter.client else {

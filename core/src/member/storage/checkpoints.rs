@@ -6,13 +6,10 @@ use std::time::Duration;
 
 use crate::api::error::RequestError;
 use crate::api::response::ClientResponse;
-use crate::config::MemoryPressure;
+use crate::member::Output;
 use crate::member::context::Context;
-use crate::member::{Member, Output};
 use crate::mvcc::{FileSet, Record, Store};
 use crate::raft::disk_op::DiskOp;
-use crate::raft::log_compaction::CompactionStatus;
-use crate::raft::metrics::RaftStatus;
 use crate::storage::plan::Plan;
 
 /// The pause after a failed checkpoint, before one is tried for any reason but the size of the WAL. It doubles with
@@ -301,27 +298,6 @@ impl Checkpoints {
             repaired: kv.residency.repaired.values().cloned().collect(),
             ..cx.config.values.plan()
         }
-    }
-}
-
-impl Member {
-    /// Compacts the raft log in memory, which is independent of the checkpoints and of the WAL.
-    pub(in crate::member) fn compact_log(&mut self, status: &RaftStatus) {
-        let status = {
-            let state_machine = self.cx.state_machine.borrow();
-            CompactionStatus {
-                applied: state_machine.last_applied.map_or(0, |id| id.index()),
-                snapshot: status.snapshot,
-                replicated: status.replicated,
-                state_bytes: state_machine.state.kv().bytes_in_use(),
-                state_memory_bytes: state_machine.state.kv().index_record_bytes(),
-                has_peers: self.cx.published.members.len() > 1,
-                lacks_memory: self.storage.eviction.pressure > MemoryPressure::Low,
-            }
-        };
-        self.storage
-            .log_compaction
-            .poll(&self.cx.executor, &self.cx.raft, status);
     }
 }
 

@@ -115,7 +115,7 @@ impl Eviction {
     }
 
     /// Lets an entry that waits for memory proceed if there is room, or if nothing is under way that would make room. A
-    /// member whose checkpoints fail must still reach the deletes that free its disk, and [`DropOut`](crate::member::cluster::drop_out::DropOut) bounds its values.
+    /// member whose checkpoints fail must still reach the deletes that free its disk, and [`DropOut`](crate::member::health::drop_out::DropOut) bounds its values.
     pub(crate) fn resume_apply(&self, cx: &Context, is_freeing: bool) {
         let mut data = cx.state_machine.borrow_mut();
         let should_wait = || {

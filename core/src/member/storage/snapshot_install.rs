@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use crate::config::{MemoryPressure, ValueConfig};
 use crate::member::Stop;
-use crate::member::cluster::divergence::{Leader, check_snapshot};
 use crate::member::context::Context;
+use crate::member::integrity::divergence::{Leader, check_snapshot};
 use crate::mvcc::FileSet;
 use crate::raft::disk_op::{DiskOp, DiskReply, Stage};
 use crate::raft::metrics;

@@ -65,7 +65,7 @@ pub enum Request {
     /// Sets or removes prefix quotas and per-user rate limits.
     #[prost(message, tag = "13")]
     Quotas(Quotas),
-    /// Begins a new history. Only `--force-new-cluster` writes this entry. (Tags 14 and 15 are used for the caller and
+    /// Begins a new history. Only a force writes this entry. (Tags 14 and 15 are used for the caller and
     /// the origin.)
     #[prost(message, tag = "16")]
     NewHistory(NewHistory),
@@ -81,32 +81,6 @@ pub enum Request {
     /// Records that a member has taken the state for a backup.
     #[prost(message, tag = "20")]
     BackupStamp(Stamp),
-}
-
-impl Request {
-    /// Whether a client would miss the effect of this request. The others are housekeeping, even if a client asks for them.
-    pub fn is_client_write(&self) -> bool {
-        match self {
-            Self::Put(_)
-            | Self::DeleteRange(_)
-            | Self::Txn(_)
-            | Self::LeaseGrant(_)
-            | Self::LeaseRevoke(_)
-            | Self::Auth(_)
-            | Self::Quotas(_)
-            | Self::CutOver(_) => true,
-            Self::Compact(_)
-            | Self::Publish(_)
-            | Self::LeaseExpire(_)
-            | Self::LeaseRemaining(_)
-            | Self::Login(_)
-            | Self::Alarm(_)
-            | Self::NewHistory(_)
-            | Self::CopyChecked(_)
-            | Self::Absence(_)
-            | Self::BackupStamp(_) => false,
-        }
-    }
 }
 
 /// Takes a member off [`ClusterState::unchecked`](crate::state::cluster::ClusterState::unchecked).

@@ -17,8 +17,11 @@ pub const UNAVAILABLE: RequestError = RequestError::NotLeader { leader: None };
     reason = "the findings are independent"
 )]
 pub struct Condition {
-    /// It has yielded to another history, and left raft for good.
-    pub has_yielded: bool,
+    /// It has left raft in favour of another cluster, and waits for its operator.
+    pub is_fenced: bool,
+    /// It is in the state `auto`, and the voters of its cluster have not been a majority of the list since the last force,
+    /// restore or bootstrap. It runs raft, so that others can join.
+    pub awaits_majority: bool,
     /// It has no leader, and its log or a peer says that it is no member.
     pub may_be_removed: bool,
     /// Whether its state differs from that of the others.
@@ -86,8 +89,10 @@ pub enum ClientPolicy {
 /// Why a member cannot serve.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Reason {
-    /// See [`Condition::has_yielded`].
-    Yielded,
+    /// See [`Condition::is_fenced`].
+    Fenced,
+    /// See [`Condition::awaits_majority`].
+    AwaitsMajority,
     /// See [`Condition::corruption`].
     Corrupt,
     /// See [`Condition::has_dropped_out`].
@@ -106,7 +111,8 @@ impl Condition {
     /// The most serious reason why this member cannot serve. An ordinary election is none.
     pub fn reason(&self) -> Option<Reason> {
         Some(match self {
-            _ if self.has_yielded => Reason::Yielded,
+            _ if self.is_fenced => Reason::Fenced,
+            _ if self.awaits_majority => Reason::AwaitsMajority,
             _ if self.is_corrupt() => Reason::Corrupt,
             _ if self.has_dropped_out => Reason::DroppedOut,
             _ if self.wal != WalHealth::Sound => Reason::Stalled,
@@ -140,7 +146,7 @@ impl Condition {
 
     /// Whether it votes and campaigns. One that has merely dropped out must, because it may have the longest log.
     pub fn may_vote(&self) -> bool {
-        !self.has_yielded && !self.has_lost_files
+        !self.is_fenced && !self.has_lost_files
     }
 
     /// Whether it accepts the leadership when that is offered. It still campaigns, because any leader is better than none.
@@ -162,7 +168,8 @@ impl Condition {
     pub fn rejection(&self) -> Option<RequestError> {
         match self.corruption {
             Corruption::Confirmed => Some(RequestError::Corrupt),
-            _ => (self.has_yielded || self.may_be_removed).then_some(RequestError::Stopped),
+            _ if self.is_fenced || self.may_be_removed => Some(RequestError::Stopped),
+            _ => self.awaits_majority.then_some(UNAVAILABLE),
         }
     }
 
@@ -182,8 +189,9 @@ impl Condition {
 
 impl Reason {
     /// All reasons, the most serious first.
-    pub const ALL: [Self; 7] = [
-        Self::Yielded,
+    pub const ALL: [Self; 8] = [
+        Self::Fenced,
+        Self::AwaitsMajority,
         Self::Corrupt,
         Self::DroppedOut,
         Self::Stalled,
@@ -197,7 +205,8 @@ impl Reason {
 impl fmt::Display for Reason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::Yielded => "has yielded",
+            Self::Fenced => "is fenced",
+            Self::AwaitsMajority => "waits for a majority of its list",
             Self::Corrupt => "is corrupt",
             Self::DroppedOut => "has dropped out",
             Self::Stalled => "waits for its disk",

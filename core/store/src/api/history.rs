@@ -1,4 +1,4 @@
-//! Histories, and the forks with which `--force-new-cluster` leaves one.
+//! Histories, and the forks with which a force leaves one.
 //!
 //! A history is one line of committed log entries. Two members serve the same data only if they are in the same history.
 
@@ -22,17 +22,6 @@ impl History {
     }
 }
 
-/// The position of a log entry. Positions are ordered as raft orders logs.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, prost::Message, Serialize, Deserialize)]
-pub struct Position {
-    /// The term of the leader that wrote the entry. It is 0 for the data that a cluster starts with.
-    #[prost(uint64, tag = "1")]
-    pub term: u64,
-    /// The index of the entry.
-    #[prost(uint64, tag = "2")]
-    pub index: u64,
-}
-
 /// A member, and where it is to be found.
 #[derive(Clone, PartialEq, Eq, prost::Message, Serialize, Deserialize)]
 pub struct Address {
@@ -47,62 +36,19 @@ pub struct Address {
     pub peer_urls: Vec<String>,
 }
 
-/// What one `--force-new-cluster` has left behind, or a rollback to old volumes.
+/// What one force has left behind.
 #[derive(Clone, PartialEq, Eq, prost::Message, Serialize, Deserialize)]
 pub struct Fork {
-    /// The id of the history that was left.
+    /// The id of the history that was left. After the forced conversion of an etcd member, it is etcd's id of the cluster.
     #[prost(fixed64, tag = "1")]
     pub parent: u64,
     /// The member that was forced.
     #[prost(fixed64, tag = "2")]
     pub member_id: u64,
-    /// The id of the history to which that member had yielded, or 0.
-    #[prost(fixed64, tag = "3")]
-    pub overrides: u64,
-    /// The index of the last entry that the member took from the parent.
-    #[prost(uint64, tag = "4")]
-    pub index: u64,
-    /// The term of the last entry that the member knew to be committed.
-    #[prost(uint64, tag = "5")]
-    pub committed_term: u64,
-    /// Entries of the parent that existed before the force: the last one of each later term in the member's log, and the
-    /// last writes of the survivors that it asked.
-    #[prost(message, repeated, tag = "6")]
-    pub earlier: Vec<Position>,
+    // Tags 3 to 6, 8 and 9 were used before release 0.4.
     /// The other members of the parent.
     #[prost(message, repeated, tag = "7")]
     pub left: Vec<Address>,
-    /// For a rollback, the index of a committed membership of the parent that this side lacks. It is 0 for a force. A rollback
-    /// has no other field but the parent.
-    #[prost(uint64, tag = "8")]
-    pub missed_membership: u64,
-    /// The index of the last membership that the member knew to be committed.
-    #[prost(uint64, tag = "9")]
-    pub membership_index: u64,
-}
-
-impl Fork {
-    /// Whether an operator has asked for this fork.
-    pub fn is_force(&self) -> bool {
-        self.missed_membership == 0
-    }
-
-    /// Whether a log of the parent whose last client write is at `write` has no write that was acknowledged after the
-    /// force, provided that no disk was rolled back. That log has applied the membership at `membership_index`.
-    ///
-    /// An entry from before the committed term is either in the forced log, or can never commit. One leader writes all entries
-    /// of a term in order, so an entry is no younger than a later one of its term. Neither holds for old volumes of an
-    /// earlier membership, which can be a quorum that uses those terms again.
-    pub fn covers(&self, write: Position, membership_index: u64) -> bool {
-        membership_index >= self.membership_index
-            && (write.term < self.committed_term || self.has_later(write))
-    }
-
-    /// Whether `write`, or a later entry of its term, is known to have existed before the force.
-    pub fn has_later(&self, write: Position) -> bool {
-        let mut earlier = self.earlier.iter();
-        earlier.any(|it| it.term == write.term && it.index >= write.index)
-    }
 }
 
 /// The forks that have led to a history, oldest first.

@@ -41,7 +41,7 @@ impl<'a> MemberList<'a> {
     }
 }
 
-/// A request to the process at a peer URL. Its sender repeats it in rounds.
+/// A request to the process at a peer URL. Its sender repeats it in rounds. The default asks only who is there.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Question {
     /// The sender's name.
@@ -96,10 +96,6 @@ pub enum Answer {
     HasOldData {
         /// Its name.
         name: String,
-        /// The member id of those data.
-        former_id: u64,
-        /// Whether their cluster has removed that id.
-        is_removed: bool,
     },
     /// The receiver is a member.
     Member {
@@ -110,6 +106,13 @@ pub enum Answer {
         /// Its standing.
         standing: Box<Standing>,
     },
+    /// The receiver is a member of etcd. No process sends this; the sender of the question finds it out.
+    Etcd {
+        /// The id of its cluster.
+        cluster_id: u64,
+        /// Whether that cluster has a quorum.
+        serves: bool,
+    },
 }
 
 impl Answer {
@@ -117,7 +120,7 @@ impl Answer {
     pub fn standing(&self) -> Option<&Standing> {
         match self {
             Self::Member { standing, .. } => Some(standing),
-            Self::Empty { .. } | Self::HasOldData { .. } => None,
+            Self::Empty { .. } | Self::HasOldData { .. } | Self::Etcd { .. } => None,
         }
     }
 }
@@ -173,6 +176,6 @@ pub enum Obstacle {
     Backups,
     /// All listed members are empty, but an existing cluster lists one of them.
     Expected,
-    /// The listed members or the callers are in several clusters, and none of those has won.
+    /// The listed members or the callers are in several clusters, between which an operator must choose.
     SeveralClusters,
 }

@@ -30,7 +30,7 @@ pub enum ClientResponse {
 }
 
 /// A member of the cluster, as in the member list.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct MemberInfo {
     /// The member id.
     pub id: u64,

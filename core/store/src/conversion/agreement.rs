@@ -6,12 +6,17 @@
 //!
 //! An operator may return a member to etcd at any time before its commit. A checkpoint counts only while the member's log
 //! is unchanged. A write to etcd changes the logs of a majority, so a checkpoint that lacks it never gets a quorum.
+//!
+//! After `etcdutl snapshot restore` a quorum is enough, because no member can have a write that a whole quorum lacks. Each
+//! member then builds the checkpoint itself, so that one which comes later arrives at the same cluster.
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
+use sha1::{Digest, Sha1};
 
 use super::{EtcdMember, LogPosition};
+use crate::quorum::is_majority;
 
 /// What a member tells the others about its data directory.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -32,10 +37,24 @@ pub struct Offer {
     pub prepared: Option<Prepared>,
 }
 
+impl Offer {
+    /// Whether the directory holds nothing but a restore for several members. The first election begins term 2.
+    fn is_restore(&self) -> bool {
+        self.last.term == 1 && self.members.len() > 1 && self.members.contains_key(&self.member_id)
+    }
+
+    /// The id of the cluster for which this member builds a checkpoint with this [fingerprint](crate::etcd_snapshot::Import::fingerprint).
+    pub fn new_cluster_id(&self, fingerprint: &str, random: u64) -> u64 {
+        let hash = Sha1::digest(format!("{:x} {fingerprint}", self.cluster_id));
+        let derived = u64::from_le_bytes(*hash.first_chunk().expect("it has 20 bytes"));
+        if self.is_restore() { derived } else { random }.max(1)
+    }
+}
+
 /// The first checkpoint of the new cluster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Prepared {
-    /// The random id of the new cluster. Its terms begin again, which clients accept only from another cluster.
+    /// The id of the new cluster. Its terms begin again, which clients accept only from another cluster.
     pub cluster_id: u64,
     /// The last of etcd's entries that it includes.
     pub last: LogPosition,
@@ -103,20 +122,21 @@ pub fn decide(own: &Offer, answers: &BTreeMap<u64, Answer>) -> Decision {
             _ => {}
         }
     }
+    if offers.values().all(|it| it.is_restore()) {
+        match own.prepared {
+            None => return Decision::Build,
+            Some(prepared) if has_quorum(own, prepared, &offers) => return commit,
+            Some(_) => {}
+        }
+    }
     // The newest log has every committed write, and says who the members are. Of equal logs, that of a member wins over that
     // of a process which has been removed. Nothing is decided until all those members have answered, because an absent one
     // may have a newer log.
     let rank = |it: &&Offer| (it.last, it.members.contains_key(&it.member_id));
     let newest = offers.values().copied().max_by_key(rank).unwrap_or(own);
-    let absent = || {
-        newest
-            .members
-            .values()
-            .filter(|it| !offers.contains_key(&it.id))
-    };
-    if let Some(member) =
-        absent().find(|it| matches!(answers.get(&it.id), Some(Answer::Running(_))))
-    {
+    let absent = || (newest.members.values()).filter(|it| !offers.contains_key(&it.id));
+    let is_running = |it: &&EtcdMember| matches!(answers.get(&it.id), Some(Answer::Running(_)));
+    if let Some(member) = absent().find(is_running) {
         return Decision::OtherCluster(member.id);
     }
     if absent().next().is_some() {
@@ -140,6 +160,15 @@ pub fn decide(own: &Offer, answers: &BTreeMap<u64, Answer>) -> Decision {
         Some(prepared) if all.iter().all(|it| it.prepared == Some(prepared)) => commit,
         _ => Decision::Wait,
     }
+}
+
+/// Whether most voters have prepared the same restore. The id of the cluster stands for the data, so a member that was given
+/// another snapshot does not count.
+fn has_quorum(own: &Offer, prepared: Prepared, offers: &BTreeMap<u64, &Offer>) -> bool {
+    let voters = own.members.values().filter(|it| !it.is_learner);
+    let all = voters.clone().filter_map(|it| offers.get(&it.id)?.prepared);
+    let agreeing = all.filter(|it| it.cluster_id == prepared.cluster_id);
+    is_majority(agreeing.count(), voters.count())
 }
 
 /// A restore keeps the ids of a cluster and begins its log again, so the position of a log alone can mislead.

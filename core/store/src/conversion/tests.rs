@@ -185,6 +185,27 @@ proptest! {
 }
 
 #[test]
+fn a_quorum_converts_alone_only_if_it_holds_nothing_but_the_same_restore() {
+    let decision = |logs, other_id| {
+        let mut all = offers(logs);
+        for (own, cluster_id) in all.values_mut().zip([7, other_id]) {
+            own.prepared = Some(Prepared {
+                cluster_id,
+                last: own.last,
+                ..Prepared::default()
+            });
+        }
+        decide(&all[&0], &[(1, Answer::Offer(all[&1].clone()))].into())
+    };
+    assert_eq!(decision([(1, 3); 3], 7), Decision::Commit);
+    assert!(matches!(decision([(1, 3); 3], 8), Decision::Ask(_)));
+    assert!(matches!(
+        decision([(1, 3), (2, 4), (2, 4)], 7),
+        Decision::Ask(_)
+    ));
+}
+
+#[test]
 fn members_with_different_histories_do_not_convert() {
     let decision = |logs: [(u64, u32); 3]| {
         let members = BTreeMap::from([0, 1, 2].map(|id| {

@@ -7,6 +7,7 @@ use prost::Message;
 use sha1::{Digest, Sha1};
 
 use super::{Metadata, invalid};
+use crate::api::history::Fork;
 use crate::api::lease::LeaseTerms;
 use crate::mvcc::Record;
 use crate::mvcc::record::Position;
@@ -74,6 +75,8 @@ impl RevisionCheck {
 /// The second pass, which sees the records in order of key and position. It drops compacted records, checks the history
 /// of each key, and writes the checkpoint.
 pub struct Import<W> {
+    /// The members that the new cluster has left behind, so that it can report them if they serve.
+    pub fork: Option<Fork>,
     writer: Writer<W>,
     metadata: Metadata,
     missing_lease_seconds: i64,
@@ -110,6 +113,7 @@ impl<W: Write + Seek> Import<W> {
             writer: Writer::new(output)?,
             metadata,
             missing_lease_seconds,
+            fork: None,
             last: None,
             imported,
         })
@@ -190,15 +194,17 @@ impl<W: Write + Seek> Import<W> {
             ..
         } = self.metadata;
         self.imported.leases = leases.len();
+        let mut cluster = ClusterState {
+            version: VERSION,
+            ..ClusterState::default()
+        };
+        self.fork.into_iter().for_each(|it| cluster.add_fork(it));
         let metadata = EncodedMetadata {
             meta: raft_metadata,
             leases: leases.into_values().collect(),
             auth: auth.encode(),
             quotas: Some(quotas).filter(|it| it.encoded_len() > 0),
-            cluster: ClusterState {
-                version: VERSION,
-                ..ClusterState::default()
-            },
+            cluster,
             ..EncodedMetadata::default()
         };
         let extra = metadata.encode_to_vec();

@@ -22,6 +22,8 @@ use prost::Message;
 use crate::api::alarm::{Alarm, AlarmChange};
 use crate::api::command::{MemberAttributes, Request};
 use crate::api::history::{Fork, Forks, Stamp, Stamps};
+use crate::api::join::MemberList;
+use crate::quorum::is_majority;
 
 /// The highest cluster version that this release supports. A cluster has version 0 until its first member has published one.
 /// The versions 1 to 11 belong to the releases before 0.4, and must not be used again.
@@ -52,11 +54,10 @@ pub struct ClusterState {
     #[prost(message, repeated, tag = "2")]
     pub alarms: Vec<Alarm>,
     /// Distinguishes this cluster's history from that of other clusters started with the same flags. It is the first
-    /// data directory id that any member publishes, and 0 until then. `--force-new-cluster` replaces it with a random
-    /// number.
+    /// data directory id that any member publishes, and 0 until then. A force replaces it with a random number.
     #[prost(uint64, tag = "3")]
     pub history_id: u64,
-    /// The [`MemberList`](crate::api::join::MemberList) that a majority of the members last had. If it is empty, only
+    /// The [`MemberList`] that a majority of the members last had. If it is empty, only
     /// operators change the membership.
     #[prost(string, tag = "4")]
     pub desired_list: String,
@@ -77,6 +78,10 @@ pub struct ClusterState {
     /// See [`ClusterState::stamps`]. They are encoded like the forks.
     #[prost(bytes = "bytes", tag = "10")]
     pub encoded_stamps: Bytes,
+    /// Whether the voters have been a majority of the desired list, or there was no list, at any time since the last force,
+    /// restore or bootstrap. Until then, members in the state `auto` refuse clients.
+    #[prost(bool, tag = "11")]
+    pub has_had_majority: bool,
 }
 
 impl ClusterState {
@@ -86,10 +91,10 @@ impl ClusterState {
     }
 
     /// Records a fork. If there are too many, one that has left no member is the first to be forgotten.
-    pub(super) fn add_fork(&mut self, fork: Fork) {
+    pub(crate) fn add_fork(&mut self, fork: Fork) {
         let mut all = self.forks();
         if all.len() >= FORKS_MAX {
-            let is_lone = |it: &Fork| it.left.is_empty() && it.overrides == 0;
+            let is_lone = |it: &Fork| it.left.is_empty();
             all.remove(all.iter().position(is_lone).unwrap_or(0));
         }
         all.push(fork);
@@ -172,6 +177,24 @@ impl ClusterState {
         }
     }
 
+    /// Brings [`Self::has_had_majority`] up to date. Two clusters with one list cannot both be a majority of it.
+    pub(super) fn count_voters(
+        &mut self,
+        members: &BTreeMap<u64, MemberAttributes>,
+        non_voters: &BTreeSet<u64>,
+    ) {
+        // A force resets the directory ids. Until the survivor has published again, the desired list is that of the old cluster.
+        let has_published = |it: &&MemberAttributes| it.directory_id != 0;
+        let published = members.values().filter(has_published);
+        let voters = published.filter(|it| !non_voters.contains(&it.member_id));
+        let voters = BTreeSet::from_iter(voters.map(|it| &*it.name));
+        let listed = MemberList(&self.desired_list).names();
+        self.has_had_majority |= match listed.len() {
+            0 => !voters.is_empty(),
+            count => is_majority(listed.intersection(&voters).count(), count),
+        };
+    }
+
     /// Records a cut-over if nothing was written since its verification. Returns whether it is recorded, so that a repeated
     /// request succeeds too.
     pub(super) fn cut_over(&mut self, verified_revision: i64, revision: i64) -> bool {
@@ -250,6 +273,32 @@ mod tests {
         state.remove_members(0, &[5, 3]);
         assert_eq!(publish(&mut state, 1, "old"), "new");
         assert_eq!(publish(&mut state, 6, "new"), "new");
+    }
+
+    #[test]
+    fn after_a_force_only_the_voters_of_the_new_list_count() {
+        let mut state = State::new();
+        let publish = |state: &mut State, member_id: u64, list: &str| {
+            let attributes = MemberAttributes {
+                member_id,
+                directory_id: member_id,
+                name: member_id.to_string(),
+                member_list: list.into(),
+                ..MemberAttributes::default()
+            };
+            state.publish(&attributes).unwrap();
+            state.cluster.has_had_majority
+        };
+        assert!(publish(&mut state, 1, "1=A"));
+        state.begin_history(&Default::default());
+        state.set_non_voters([2].into());
+        for member_id in [1, 2] {
+            assert!(!publish(&mut state, member_id, "1=A,2=B,3=C"));
+        }
+        state.set_non_voters([].into());
+        assert!(publish(&mut state, 1, "1=A,2=B,3=C"));
+        state.remove_members(0, &[2]);
+        assert!(publish(&mut state, 1, "1=A,2=B,3=C"));
     }
 
     #[test]

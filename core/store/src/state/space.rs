@@ -26,6 +26,7 @@ impl State {
     /// them, so their limits do not count.
     pub fn set_non_voters(&mut self, non_voters: BTreeSet<u64>) {
         self.non_voters = non_voters;
+        self.cluster.count_voters(&self.members, &self.non_voters);
         self.update_limits();
     }
 

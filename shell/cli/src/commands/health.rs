@@ -158,7 +158,7 @@ fn role(member: &MemberStatus) -> &'static str {
     match member.leader {
         _ if member.is_learner => "learner",
         _ if !member.error.is_empty() => "unreachable",
-        _ if member.has_yielded => "yielded",
+        _ if member.is_fenced => "fenced",
         _ if member.has_dropped_out => "dropped out",
         0 => "leaderless",
         leader if leader == member.id => "leader",

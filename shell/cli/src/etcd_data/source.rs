@@ -7,6 +7,7 @@ use std::io::{self, BufReader};
 use std::path::Path;
 
 use anyhow::{Context, Result, anyhow, ensure};
+use metastore_core::api::history::{Address, Fork};
 use metastore_core::conversion::{
     EtcdMember, Log, LogPosition, Membership, Offer, Prepared, Replay, WalReader,
 };
@@ -24,6 +25,8 @@ const REMEDY: &str = "start etcd on all members, stop its clients, stop it with 
 
 pub(super) struct Source {
     pub(super) offer: Offer,
+    /// What `--force-new-cluster` leaves behind.
+    pub(super) fork: Option<Fork>,
     database: SnapshotFile,
     metadata: RaftMetadata,
     log: Log,
@@ -50,22 +53,21 @@ impl Source {
             .expect("there is one");
         let (log, mut members) = read_log(dir, &metadata).map_err(with_remedy)?;
         let id = log.member_id;
-        if is_forced(config) {
-            let peer_urls = config
-                .initial_advertise_peer_urls
-                .iter()
-                .map(ToString::to_string)
-                .collect();
-            members = [(
+        let fork = config.force_new_cluster.then(|| {
+            let addresses = members.values().map(|it| Address {
+                id: it.id,
+                name: it.name.clone(),
+                peer_urls: it.peer_urls.clone(),
+            });
+            let (peer_urls, fork) = config.force(id).leave(log.cluster_id, addresses.collect());
+            let own = EtcdMember {
                 id,
-                EtcdMember {
-                    id,
-                    peer_urls,
-                    ..EtcdMember::default()
-                },
-            )]
-            .into();
-        }
+                peer_urls,
+                ..EtcdMember::default()
+            };
+            members = [(id, own)].into();
+            fork
+        });
         ensure!(
             members.values().any(|it| !it.is_learner),
             "they list no voting member; start etcd until this member has caught up, or add --force-new-cluster"
@@ -94,6 +96,7 @@ impl Source {
         };
         Ok(Self {
             offer,
+            fork,
             database,
             metadata,
             log,
@@ -112,7 +115,10 @@ impl Source {
                 anyhow!("{error}; a conversion needs free space of twice the size of the database")
             }
         })?;
-        let import = while_syncing(file, || conversion.import(file))?;
+        let mut import = while_syncing(file, || conversion.import(file))?;
+        import.fork.clone_from(&self.fork);
+        let random = RandomState::new().hash_one(());
+        let cluster_id = self.offer.new_cluster_id(&import.fingerprint()?, random);
         let (index_bytes, members) = (import.index_bytes(), self.offer.members.values());
         check_memory(index_bytes)?;
         let learners = members
@@ -133,25 +139,13 @@ impl Source {
         );
         let (bytes, checksum) = checksum(path)?;
         Ok(Prepared {
-            cluster_id: RandomState::new().hash_one(()).max(1),
+            cluster_id,
             last: self.log.last,
             bytes,
             checksum,
             index_bytes,
         })
     }
-}
-
-/// Members in the state `auto` share one command line, and nothing here can prove that the others have lost their data.
-fn is_forced(config: &Config) -> bool {
-    let is_ignored = config.is_managed_with_others();
-    if config.force_new_cluster && is_ignored {
-        tracing::warn!(
-            "the conversion ignores --force-new-cluster, because other members are listed; to convert this member alone, \
-             list only this member"
-        );
-    }
-    config.force_new_cluster && !is_ignored
 }
 
 /// The size of a file and its CRC-32C.

@@ -44,7 +44,7 @@ test('the first screen says what is wrong, and follows the cluster as it fails',
   await shows(page, 'The last hour on m1', members[1].url);
   await picture(page, 'console-overview', true);
   await members[1].kill();
-  await shows(page, 'Clients are failing.', 'reaches 1 of 3 voters', '--force-new-cluster');
+  await shows(page, 'Clients are failing.', 'reaches 1 of 3 voters', 'metastore force-new-cluster');
   await members[0].kill();
   await shows(page, /does not answer.*The data below is out of date/);
 });

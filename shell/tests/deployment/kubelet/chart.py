@@ -210,11 +210,11 @@ def recover(guide, earlier):
     wait_for_log(0, "recovery.forceNewClusterFrom")
     upgrade("recovery.forceNewClusterFrom=0")
     run("kubectl", "delete", "pod", "metastore-0")
-    wait_for_log(0, "force a member that has data")
+    wait_for_log(0, "force a member that has data", "force")
     error_of(lambda: upgrade("recovery.forceNewClusterFrom=-1,replicas=1"))
     assert "no member serves" in run("kubectl", "logs", "job/metastore-scale")
     guide.run(RECOVER, N=1)
-    assert replicas() == 3 and "--force-new-cluster" not in get("pod", "metastore-1")["spec"]["containers"][0]["args"]
+    assert replicas() == 3 and "initContainers" not in get("pod", "metastore-1")["spec"]
     before, deployed = settle(), revision()
     error_of(lambda: run("helm", "rollback", "metastore"))
     assert "has a recovery value" in run("kubectl", "logs", "job/metastore-repeat-recovery") and settle() == before

@@ -106,5 +106,5 @@ def node_of(number):
     return get("pod", f"metastore-{number}")["spec"]["nodeName"]
 
 
-def wait_for_log(number, text):
-    eventually(lambda: require(text in run("kubectl", "logs", f"metastore-{number}"), f"pod {number} does not log {text!r}"), 150)
+def wait_for_log(number, text, container="metastore"):
+    eventually(lambda: require(text in run("kubectl", "logs", f"metastore-{number}", "-c", container), f"pod {number} does not log {text!r}"), 150)

@@ -89,7 +89,11 @@ impl Processes {
             learners: members.iter().filter(|it| it.is_learner).count(),
             desired: overview.desired_members.iter().cloned().collect(),
             leader: Some(own.leader).filter(|it| *it != 0),
-            has_yielded: own.has_yielded,
+            is_fenced: own.is_fenced,
+            awaits_majority: own
+                .problems
+                .iter()
+                .any(|it| it.what.contains("a majority of its list")),
             has_conflict: own.problems.iter().any(|it| it.is_critical),
         })
     }
@@ -132,6 +136,7 @@ impl Site for Processes {
         let force = flags.forces.then_some("--force-new-cluster");
         server.set_extra_flags(&Vec::from_iter(TIMEOUT_FLAGS.into_iter().chain(force)));
         server.set_name(&flags.name);
+        server.omit_peer_url(flags.omits_url);
         drop(server);
         self.cluster.start([machine]);
     }
@@ -208,6 +213,17 @@ impl Site for Processes {
             self.snapshots
         );
         snapshot(&arguments).expect(&arguments);
+    }
+
+    fn force(&mut self, machine: usize) {
+        let url = format!("--initial-advertise-peer-urls={}", self.peer_url(machine));
+        self.cluster
+            .member(machine)
+            .run_on_data("force-new-cluster", &[&url]);
+    }
+
+    fn unfence(&mut self, machine: usize) {
+        self.cluster.member(machine).run_on_data("unfence", &[]);
     }
 
     fn forge(&mut self, machine: usize, write: u64) -> bool {

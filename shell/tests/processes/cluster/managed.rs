@@ -117,20 +117,23 @@ async fn two_lost_disks_wait_until_the_survivor_is_forced() {
     logs(a, "only when every listed member answers").await;
     has_health(a, "unknown").await;
     survivor.spawn();
-    logs(a, "--force-new-cluster").await;
+    logs(a, "metastore force-new-cluster").await;
     survivor.wait_until_ready();
     has_health(survivor, "unhealthy").await;
     survivor.kill();
+    // The flag could be forgotten.
     survivor.set_extra_flags(&["--force-new-cluster"]);
+    assert!(
+        survivor
+            .run_to_error()
+            .stderr
+            .contains("metastore force-new-cluster")
+    );
+    survivor.set_extra_flags(&[]);
+    survivor.run_on_data("force-new-cluster", &[]);
     survivor.start();
     has_voters(survivor, 3).await;
     assert_eq!(get(a, "k", false).await.unwrap().as_deref(), Some("v"));
-    // The flag is forgotten, and must not undo what the others do without this member.
-    survivor.stop();
-    eventually("a put", async || put(a, "later", "v").await).await;
-    survivor.start();
-    logs(survivor, "ignoring --force-new-cluster").await;
-    assert!(get(survivor, "later", false).await.unwrap().is_some());
 }
 
 async fn has_health(member: &ServerProcess, health: &str) {
@@ -228,18 +231,12 @@ async fn a_waiting_member_exits_when_its_directory_is_filled_or_replaced() {
     source.start();
     source.stop();
     let member = &mut managed(3, &[]).members[1];
-    // The last start has the data that the one before it was given.
-    for (flags, wait, is_replaced) in [
-        (&[][..], "this member is waiting", true),
-        (&[], "this member is waiting", false),
-        (&["--force-new-cluster"], "whether they have data", true),
-    ] {
+    for is_replaced in [true, false] {
         if !is_replaced {
             member.wipe();
         }
-        member.set_extra_flags(flags);
         member.spawn();
-        logs(member, wait).await;
+        logs(member, "this member is waiting").await;
         if is_replaced {
             std::fs::remove_dir_all(member.data_dir()).unwrap();
         }
@@ -308,10 +305,13 @@ async fn a_truncated_index_file_counts_as_damage() {
 }
 
 #[test]
-fn forcing_an_empty_member_alone_does_not_bootstrap_an_empty_store() {
-    let mut cluster = managed(1, &["--force-new-cluster"]);
-    let member = &mut cluster.members[0];
-    let log = member.run_to_error().stderr;
+fn only_a_stopped_member_with_data_can_be_forced() {
+    let mut member = ServerProcess::metastore(&[]);
+    let force = format!("force-new-cluster {}", member.data_dir().display());
+    let log = run(&force).stderr;
     assert!(log.contains("force a member that has data"), "{log}");
-    assert!(!member.has_identity());
+    assert!(!member.data_dir().exists());
+    member.start();
+    let log = run(&force).stderr;
+    assert!(log.contains("another process"), "{log}");
 }

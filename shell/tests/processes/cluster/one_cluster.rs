@@ -1,14 +1,12 @@
 //! Operators' mistakes that would leave two clusters, or give up acknowledged writes.
 
-mod late_forces;
 mod stale_members;
-mod unused_clusters;
 
 use std::fs;
 use std::time::Duration;
 
 use metastore_checkers::careless::key;
-use metastore_proto::etcdserverpb::{AuthRoleAddRequest, MemberAddRequest};
+use metastore_proto::etcdserverpb::{MemberAddRequest, MemberUpdateRequest};
 use metastore_test_support::certificates::Authority;
 use metastore_test_support::cluster::{Cluster, get, put, status_text};
 use metastore_test_support::eventually::{eventually, logs};
@@ -39,8 +37,8 @@ async fn has(member: &ServerProcess, key: &str) -> bool {
         .is_some()
 }
 
-/// Checks that a member has yielded, refuses clients, and keeps its data.
-async fn yields(member: &mut ServerProcess, advice: &str) {
+/// Checks that a member is fenced, refuses clients, and keeps its data.
+async fn is_fenced(member: &mut ServerProcess, advice: &str) {
     logs(member, advice).await;
     member.wait_until_ready();
     let refusal = Err("Unavailable: etcdserver: server stopped".into());
@@ -53,12 +51,25 @@ async fn yields(member: &mut ServerProcess, advice: &str) {
     assert_eq!(keys, Err(NO_LEADER.into()));
     assert_eq!(http_client::get(address, "/readyz").await.0, 503);
     assert_eq!(http_client::get(address, "/livez").await.0, 200);
+    let metrics = http_client::get(address, "/metrics").await.1;
+    assert!(metrics.contains("metastore_split_brain 1"));
     let (is_healthy, report) = status(member, "");
     assert!(
         !is_healthy && report["problems"].to_string().contains(advice),
         "{report}"
     );
     assert!(!member.data_dir().join("replaced-1").exists());
+}
+
+/// Forces a stopped member, and starts it with only itself in its list.
+fn force_alone(member: &mut ServerProcess, state: &'static str) {
+    member.set_cluster(&only(member), state);
+    match state {
+        "auto" => member.run_on_data("force-new-cluster", &[]),
+        _ => member.set_extra_flags(FORCE),
+    }
+    member.start();
+    member.set_extra_flags(&[]);
 }
 
 /// Returns three stopped members, of which the first has been forced.
@@ -69,16 +80,13 @@ pub(super) async fn after_force(state: &'static str) -> Cluster {
     writes(&cluster.members[0], "before").await;
     cluster.members.iter_mut().for_each(|it| _ = it.stop());
     let forced = &mut cluster.members[0];
-    forced.set_cluster(&only(forced), state);
-    forced.set_extra_flags(FORCE);
-    forced.start();
+    force_alone(forced, state);
     forced.stop();
-    forced.set_extra_flags(&[]);
     cluster.set_initial_clusters(state);
     cluster
 }
 
-async fn the_history_that_a_force_has_left_yields(state: &'static str) {
+async fn the_history_that_a_force_has_left_is_fenced(state: &'static str) {
     let mut cluster = after_force(state).await;
     let [forced, a, b] = &mut cluster.members[..] else {
         unreachable!("there are three")
@@ -88,7 +96,7 @@ async fn the_history_that_a_force_has_left_yields(state: &'static str) {
     writes(b, "after").await;
     forced.start();
     for member in [&mut *a, &mut *b] {
-        yields(member, "may have acknowledged writes").await;
+        is_fenced(member, "may have acknowledged writes").await;
     }
     writes(forced, "forced").await;
     // They stay out although they have a quorum, and the winner is gone.
@@ -96,30 +104,29 @@ async fn the_history_that_a_force_has_left_yields(state: &'static str) {
     for member in [&mut *a, &mut *b] {
         member.kill();
         member.spawn();
-        yields(member, "may have acknowledged writes").await;
+        is_fenced(member, "may have acknowledged writes").await;
     }
     // The operator decides for their writes after all.
-    b.stop();
-    b.set_cluster(&only(b), state);
-    b.set_extra_flags(FORCE);
-    b.start();
-    assert!(has(b, "after").await);
-    forced.spawn();
-    yields(forced, "started with --force-new-cluster").await;
+    for member in [&mut *a, &mut *b] {
+        member.run_on_data("unfence", &[]);
+        member.stop();
+        member.spawn();
+    }
+    assert!(has(b, "after").await && !has(a, "forced").await);
 }
 
 #[tokio::test]
-async fn the_history_that_a_force_has_left_yields_in_the_state_auto() {
-    the_history_that_a_force_has_left_yields("auto").await;
+async fn the_history_that_a_force_has_left_is_fenced_in_the_state_auto() {
+    the_history_that_a_force_has_left_is_fenced("auto").await;
 }
 
 #[tokio::test]
-async fn the_history_that_a_force_has_left_yields_in_the_state_new() {
-    the_history_that_a_force_has_left_yields("new").await;
+async fn the_history_that_a_force_has_left_is_fenced_in_the_state_new() {
+    the_history_that_a_force_has_left_is_fenced("new").await;
 }
 
 #[tokio::test]
-async fn a_member_that_has_yielded_with_writes_does_not_replace_itself_after_damage() {
+async fn a_fenced_member_does_not_replace_itself_after_damage() {
     let mut cluster = after_force("auto").await;
     let [forced, a, b] = &mut cluster.members[..] else {
         unreachable!("there are three")
@@ -130,7 +137,7 @@ async fn a_member_that_has_yielded_with_writes_does_not_replace_itself_after_dam
         writes(b, key).await;
     }
     forced.start();
-    yields(b, "may have acknowledged writes").await;
+    is_fenced(b, "may have acknowledged writes").await;
     b.stop();
     let segment = b.data_dir().join("member/wal/0000000000000001.wal");
     let mut bytes = fs::read(&segment).unwrap();
@@ -140,105 +147,59 @@ async fn a_member_that_has_yielded_with_writes_does_not_replace_itself_after_dam
     assert!(b.run_to_error().stderr.contains("does not replace itself"));
 }
 
+/// etcd needs that flag only at the first start, and stops the others in this case too.
 #[tokio::test]
-async fn members_without_a_write_since_the_force_rejoin_by_themselves() {
-    let mut cluster = after_force("auto").await;
-    cluster.members[1].spawn();
-    cluster.members[2].start();
-    cluster.members[0].start();
-    writes(&cluster.members[0], "forced").await;
-    has_voters(&cluster.members[0], 3).await;
-    for member in &cluster.members[1..] {
-        assert!(has(member, "forced").await && has(member, "before").await);
-    }
-}
-
-/// Old volumes use the terms of the forced log again, and end with the same revision.
-async fn old_volumes_keep_what_they_wrote_after_a_force(write: impl AsyncFn(&ServerProcess)) {
-    let mut cluster = managed(3, &[]);
-    let old = |it: &ServerProcess| it.data_dir().with_file_name("old");
+async fn a_force_fences_although_the_members_no_longer_advertise_their_peer_urls() {
+    let mut cluster = Cluster::of(3, &[]);
     cluster.start();
-    cluster.members.iter_mut().for_each(ServerProcess::kill);
-    for member in &cluster.members {
-        copy_directory(&member.data_dir(), &old(member));
+    for member in &mut cluster.members {
+        member.stop();
+        member.omit_peer_url(true);
+        member.start();
     }
-    // Each round raises the term.
-    for key in ["a", "b", "c", "d", "e", "heartbeat"] {
-        cluster.start();
-        writes(&cluster.members[0], key).await;
-        cluster.members.iter_mut().for_each(|it| _ = it.stop());
-    }
-    let [forced, a, b] = &mut cluster.members[..] else {
-        unreachable!("there are three")
-    };
-    forced.set_cluster(&only(forced), "auto");
-    forced.set_extra_flags(FORCE);
-    forced.start();
+    let (forced, others) = cluster.members.split_first_mut().unwrap();
     forced.stop();
-    forced.set_extra_flags(&[]);
-    for member in [&mut *a, &mut *b] {
-        member.wipe();
-        copy_directory(&old(member), &member.data_dir());
-        member.spawn();
+    force_alone(forced, "new");
+    for member in others {
+        logs(member, "refuses all clients").await;
     }
-    a.wait_until_ready();
-    b.wait_until_ready();
-    write(a).await;
-    cluster.set_initial_clusters("auto");
-    cluster.members[0].start();
-    yields(&mut cluster.members[1], "may have acknowledged writes").await;
+    let members = forced.connect().await.members().await.unwrap();
+    assert_eq!(members[0].peer_ur_ls, [forced.peer_url()]);
 }
 
 #[tokio::test]
-async fn old_volumes_keep_their_keys_although_their_last_write_equals_that_of_the_forced_side() {
-    old_volumes_keep_what_they_wrote_after_a_force(async |member| {
-        for key in ["a", "other", "c", "d", "e", "heartbeat"] {
-            writes(member, key).await;
-        }
-    })
-    .await;
-}
-
-#[tokio::test]
-#[ignore = "takes over ten seconds of CPU time, so CI runs it"]
-async fn old_volumes_keep_a_role_that_they_added_after_a_force() {
-    old_volumes_keep_what_they_wrote_after_a_force(async |member| {
-        writes(member, "a").await;
-        let role = AuthRoleAddRequest { name: "r".into() };
-        member.connect().await.auth.role_add(role).await.unwrap();
-    })
-    .await;
-}
-
-#[tokio::test]
-async fn only_one_of_two_survivors_with_the_flag_is_forced() {
+async fn of_two_survivors_that_were_forced_none_is_joined_until_the_operator_chooses() {
     let mut cluster = managed(5, &[]);
     cluster.start();
     writes(&cluster.members[0], "first").await;
-    cluster.members[0].kill();
-    writes(&cluster.members[1], "second").await;
-    // A follower may apply an entry before it has written it.
-    cluster.members[1].stop();
-    cluster.members[2..]
-        .iter_mut()
-        .for_each(ServerProcess::kill);
-    cluster.members[2..]
-        .iter_mut()
-        .for_each(ServerProcess::wipe);
-    cluster
-        .members
-        .iter_mut()
-        .for_each(|it| it.set_extra_flags(FORCE));
-    cluster.members.iter_mut().for_each(ServerProcess::spawn);
-    logs(&cluster.members[0], "ignoring --force-new-cluster").await;
-    logs(&cluster.members[1], "forced a new cluster").await;
-    cluster
-        .members
-        .iter_mut()
-        .for_each(ServerProcess::wait_until_healthy);
-    for member in &cluster.members {
-        assert!(has(member, "second").await);
+    cluster.members.iter_mut().for_each(|it| _ = it.stop());
+    let (survivors, lost) = cluster.members.split_at_mut(2);
+    for member in &mut *survivors {
+        member.run_on_data("force-new-cluster", &[]);
+        member.spawn();
     }
+    lost.iter_mut().for_each(ServerProcess::wipe);
+    lost.iter_mut().for_each(ServerProcess::spawn);
+    logs(&lost[0], "are in several clusters").await;
+    for member in &mut *survivors {
+        waits(member).await;
+        assert!(
+            lost[0]
+                .stderr()
+                .contains(&format!("{} at {}", member.name(), member.peer_url()))
+        );
+    }
+    survivors[1].stop();
+    assert!(has(&lost[0], "first").await);
+}
+
+/// Checks that a member refuses clients, and says that it lacks a majority of its list.
+async fn waits(member: &mut ServerProcess) {
+    logs(member, "has yet to get a majority of its list").await;
+    member.wait_until_ready();
+    assert!(put(member, "k", "v").await.is_err());
+    assert!(get(member, "k", true).await.is_err());
+    assert!(!status(member, "").0);
 }
 
 /// Stops some members, and restores each of them alone from a snapshot of the first.
@@ -260,27 +221,16 @@ fn restore_alone(members: &mut [ServerProcess]) {
 }
 
 #[tokio::test]
-async fn of_three_members_that_were_each_restored_alone_one_serves() {
+async fn of_three_members_that_were_each_restored_alone_none_serves_until_the_operator_chooses() {
     let mut cluster = managed(3, &[]);
     cluster.start();
     restore_alone(&mut cluster.members);
     cluster.members.iter_mut().for_each(ServerProcess::spawn);
-    let winner = eventually("two members yield", async || {
-        let mut others = cluster
-            .members
-            .iter()
-            .enumerate()
-            .filter(|it| !it.1.stderr().contains("has yielded, and"));
-        others
-            .next()
-            .filter(|_| others.next().is_none())
-            .map(|it| it.0)
-            .ok_or(String::new())
-    })
-    .await;
-    let mut winner = cluster.members.remove(winner);
     for member in &mut cluster.members {
-        yields(member, "has the better claim").await;
+        waits(member).await;
+    }
+    let mut winner = cluster.members.remove(0);
+    for member in &mut cluster.members {
         member.kill();
         member.wipe();
         member.spawn();
@@ -290,7 +240,7 @@ async fn of_three_members_that_were_each_restored_alone_one_serves() {
 }
 
 #[tokio::test]
-async fn a_member_that_was_restored_beside_its_cluster_yields_and_is_not_joined() {
+async fn a_member_that_was_restored_beside_its_cluster_is_fenced_and_is_not_joined() {
     let mut cluster = managed(3, &[]);
     cluster.start();
     restore_alone(&mut cluster.members[..1]);
@@ -299,9 +249,9 @@ async fn a_member_that_was_restored_beside_its_cluster_yields_and_is_not_joined(
     };
     writes(a, "later").await;
     restored.spawn();
-    yields(restored, "has acknowledged no write").await;
+    is_fenced(restored, "has acknowledged no write").await;
     writes(b, "still").await;
-    // The leader learns of the yield in its next round.
+    // The leader learns of the fence in its next round.
     eventually("no critical problem", async || {
         let report = status(b, "").1;
         let is_degraded = report["health"] == "degraded";
@@ -312,6 +262,26 @@ async fn a_member_that_was_restored_beside_its_cluster_yields_and_is_not_joined(
     a.wipe();
     a.spawn();
     logs(a, "the cluster has data but no leader").await;
+}
+
+#[tokio::test]
+async fn a_forgotten_restore_and_a_lost_disk_do_not_outvote_good_data() {
+    let mut cluster = managed(3, &[]);
+    cluster.start();
+    restore_alone(&mut cluster.members[..1]);
+    let [restored, lost, good] = &mut cluster.members[..] else {
+        unreachable!("there are three")
+    };
+    writes(good, "later").await;
+    lost.kill();
+    lost.wipe();
+    good.kill();
+    [&mut *restored, lost, good]
+        .into_iter()
+        .for_each(ServerProcess::spawn);
+    logs(lost, "are in several clusters").await;
+    waits(restored).await;
+    assert!(!lost.has_identity());
 }
 
 #[tokio::test]
@@ -359,13 +329,52 @@ async fn running_copies_do_not_take_the_places_of_their_originals() {
     }
 }
 
+/// They cannot be told from copies, and `member update` needs a quorum.
 #[tokio::test]
-async fn a_volume_from_before_its_cluster_grew_yields_with_its_writes() {
+async fn the_advice_brings_back_a_majority_that_has_moved_with_peer_tls() {
+    let (authority, mut cluster) = (Authority::new("ca"), Cluster::of(3, &[]));
+    cluster.use_tls(&authority.flags());
+    for member in &mut cluster.members {
+        member.set_client_tls(authority.client("server"));
+    }
+    cluster.start();
+    let (stayed, moved) = cluster.members.split_first_mut().unwrap();
+    let old_urls = Vec::from_iter(moved.iter().map(ServerProcess::peer_url));
+    for member in &mut *moved {
+        member.stop();
+        member.move_peer_port();
+    }
+    let new_urls = Vec::from_iter(moved.iter().map(ServerProcess::peer_url));
+    moved.iter_mut().for_each(ServerProcess::spawn);
+    logs(&moved[0], "their old --initial-advertise-peer-urls").await;
+    for (member, url) in moved.iter_mut().zip(&old_urls) {
+        member.kill();
+        member.advertise_peer_url(url);
+        member.spawn();
+    }
+    for (member, url) in moved.iter().zip(&new_urls) {
+        let request = MemberUpdateRequest {
+            id: identity_of(member).member_id,
+            peer_ur_ls: vec![url.clone()],
+        };
+        eventually("an update", async || {
+            let mut members = stayed.connect().await.cluster;
+            let updated = members.member_update(request.clone()).await;
+            updated.map_err(status_text)
+        })
+        .await;
+    }
+    writes(&moved[1], "updated").await;
+    stayed.stop();
+    writes(&moved[0], "moved").await;
+}
+
+#[tokio::test]
+async fn a_volume_from_before_its_cluster_grew_is_reported_and_stops_nothing() {
     let mut cluster = managed(3, &[]);
     let first = &mut cluster.members[0];
     first.set_cluster(&only(first), "auto");
     first.start();
-    // Without a write, it would rejoin by itself.
     writes(first, "first").await;
     first.stop();
     let old = first.data_dir().with_file_name("old");
@@ -378,7 +387,7 @@ async fn a_volume_from_before_its_cluster_grew_yields_with_its_writes() {
     first.wipe();
     copy_directory(&old, &first.data_dir());
     writes(&cluster.members[1], "main").await;
-    // With its old list it knows no address, and a call is no reason to yield.
+    // With its old list it knows no address, so it learns of the others from their calls.
     let first = &mut cluster.members[0];
     first.set_cluster(&only(first), "auto");
     first.spawn();
@@ -386,7 +395,8 @@ async fn a_volume_from_before_its_cluster_grew_yields_with_its_writes() {
     first.kill();
     cluster.set_initial_clusters("auto");
     cluster.members[0].spawn();
-    yields(&mut cluster.members[0], "has the better claim").await;
+    logs(&cluster.members[0], "has found a second cluster").await;
+    assert!(!status(&cluster.members[1], "").0);
     assert!(has(&cluster.members[1], "main").await);
 }
 
@@ -447,7 +457,7 @@ async fn the_volume_of_a_sole_voter_does_not_stop_its_former_learners() {
     a.spawn();
     logs(a, "refuses m1 as its leader").await;
     b.spawn();
-    yields(first, "has the better claim").await;
+    logs(first, "has found a second cluster").await;
     assert!(has(a, "main").await && has(b, "main").await);
 }
 
@@ -482,7 +492,8 @@ async fn a_drill_on_a_machine_that_a_force_has_left_stops_nothing() {
     spare.set_extra_flags(FORCE);
     spare.start();
     forced.start();
-    sleep(Duration::from_secs(4)).await;
+    logs(forced, "has found a second cluster").await;
+    sleep(Duration::from_secs(5)).await;
     assert_eq!(put(forced, "k", "v").await, Ok(()));
 }
 
@@ -508,14 +519,14 @@ async fn a_drill_is_reported_and_stops_nothing_when_its_address_is_added_as_a_me
             .map_err(status_text)
     })
     .await;
-    sleep(Duration::from_secs(4)).await;
+    sleep(Duration::from_secs(6)).await;
     for member in &cluster.members {
         writes(member, "after").await;
     }
 }
 
 #[tokio::test]
-async fn only_a_process_with_an_allowed_certificate_can_make_a_member_yield() {
+async fn only_a_process_with_an_allowed_certificate_can_fence_a_member() {
     let (authority, mut cluster) = (Authority::new("ca"), Cluster::of(2, &[]));
     authority.issue("web");
     let mut flags = authority.flags();
@@ -526,7 +537,7 @@ async fn only_a_process_with_an_allowed_certificate_can_make_a_member_yield() {
         unreachable!("there are two")
     };
     for name in ["web", "server"] {
-        assert!(!left.stderr().contains("has yielded"));
+        assert!(!left.stderr().contains("is fenced"));
         let path = |extension| authority.path(&format!("{name}.{extension}"));
         let pair = [
             format!("--peer-cert-file={}", path("crt")),
@@ -536,9 +547,11 @@ async fn only_a_process_with_an_allowed_certificate_can_make_a_member_yield() {
         forced.stop();
         forced.set_extra_flags(&Vec::from_iter(all.chain(FORCE.iter().copied())));
         forced.start();
-        sleep(Duration::from_secs(4)).await;
+        if name == "web" {
+            sleep(Duration::from_secs(7)).await;
+        }
     }
-    logs(left, "has yielded").await;
+    logs(left, "is fenced").await;
 }
 
 #[tokio::test]

@@ -8,7 +8,7 @@ use metastore_core::raft::PEER_PROTOCOL;
 use metastore_core::state::cluster::VERSION;
 use metastore_proto::metastorepb::OverviewRequest;
 use metastore_proto::peer::peer_client::PeerClient;
-use metastore_proto::peer::{JoinMessage, ListMembersRequest, MessageBatch};
+use metastore_proto::peer::{JoinMessage, MessageBatch};
 use metastore_test_support::{
     cluster::{Cluster, get, put, status},
     connection::single_threaded_runtime,
@@ -24,10 +24,10 @@ const NON_MEMBER: (u64, u64) = (99, 99);
 async fn send(member: &ServerProcess, (from, directory): (u64, u64), messages: Vec<Vec<u8>>) {
     let endpoint = Endpoint::from_shared(member.peer_url()).expect("a URL");
     let mut peer = PeerClient::new(endpoint.connect().await.expect("a peer port"));
-    let known = peer.list_members(ListMembersRequest {}).await;
-    let cluster_id = known.expect("a list").into_inner().cluster_id;
-    let to = status(member).await.expect("a status").header;
-    let to = to.expect("a header").member_id;
+    let header = status(member).await.expect("a status").header;
+    let (cluster_id, to) = header
+        .map(|it| (it.cluster_id, it.member_id))
+        .expect("a header");
     let overview = member
         .connect()
         .await

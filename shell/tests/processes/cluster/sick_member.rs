@@ -193,18 +193,33 @@ async fn shows(member: &ServerProcess, reason: Reason) {
     );
 }
 
+/// Returns three running members, of which only the first serves. The second does not for this reason.
+async fn split(reason: Reason) -> Cluster {
+    let mut cluster = after_force("auto").await;
+    if reason == Reason::AwaitsMajority {
+        // No cluster on this list serves, so the member keeps waiting.
+        let second = &mut cluster.members[1];
+        let list = format!(
+            "{}={},x=http://127.0.0.1:1",
+            second.name(),
+            second.peer_url()
+        );
+        second.run_on_data("force-new-cluster", &[]);
+        second.set_cluster(&list, "auto");
+    }
+    cluster.members.iter_mut().for_each(ServerProcess::spawn);
+    for (member, reason) in cluster.members[1..].iter().zip([reason, Reason::Fenced]) {
+        logs(member, CLOSES).await;
+        shows(member, reason).await;
+    }
+    cluster
+}
+
 async fn costs_the_go_client_nothing(program: &Path, reason: Reason) {
-    if reason == Reason::Yielded {
-        let mut cluster = after_force("new").await;
-        cluster.members.iter_mut().for_each(ServerProcess::spawn);
-        for member in &cluster.members[1..] {
-            logs(member, CLOSES).await;
-            shows(member, reason).await;
-        }
-        return Load::start(program, &cluster)
-            .await
-            .has_no_bad_calls(reason)
-            .await;
+    if let Reason::Fenced | Reason::AwaitsMajority = reason {
+        let cluster = split(reason).await;
+        let load = Load::start(program, &cluster).await;
+        return load.has_no_bad_calls(reason).await;
     }
     let (mut cluster, links, disk) = linked(&[]).await;
     put(&cluster.members[0], &key(1), &key(1)).await.unwrap();
@@ -212,7 +227,7 @@ async fn costs_the_go_client_nothing(program: &Path, reason: Reason) {
     let [identity, moved] =
         ["member/identity", "moved"].map(|it| cluster.members[SICK].data_dir().join(it));
     match reason {
-        Reason::Yielded => unreachable!("it needs another cluster"),
+        Reason::Fenced | Reason::AwaitsMajority => unreachable!("it needs another cluster"),
         Reason::DroppedOut => fs::rename(&identity, &moved).unwrap(),
         Reason::Stalled => disk.hang_at("/wal/"),
         Reason::CutOff => cut(&links, &[0, 1]),

@@ -137,7 +137,7 @@ fn outputs(seed: u64) -> String {
     for frame in Encoder::new(member.published().view.clone(), b"end") {
         writeln!(text, "snapshot {frame:02x?}").expect("a string takes it");
     }
-    writeln!(text, "state {:016x}", member.state_hash()).expect("a string takes it");
+    writeln!(text, "state {:016x}", member.inspect().state_hash()).expect("a string takes it");
     text
 }
 

@@ -305,24 +305,47 @@ async fn a_cluster_that_was_killed_under_load_converts_returns_to_etcd_and_is_re
 
 #[tokio::test]
 #[ignore = "needs etcd and its tools"]
-async fn a_forgotten_force_in_the_state_auto_does_not_convert_a_stale_member_alone() {
+async fn a_forced_conversion_refuses_to_start_beside_etcd_and_reports_one_that_returns() {
     let mut cluster = Cluster::of(3, &[]);
     start_with(&mut cluster.members, &etcd());
-    cluster.members[0].stop();
-    let writer = &cluster.members[1];
-    eventually("a put", async || cluster::put(writer, "k", "v").await).await;
-    cluster.members[1..]
-        .iter_mut()
-        .for_each(ServerProcess::kill);
-    cluster.set_initial_clusters("auto");
-    let stale = &mut cluster.members[..1];
-    stale[0].set_extra_flags(&["--force-new-cluster"]);
-    swap(stale, &program_under_test());
-    logs(&stale[0], "needs all members").await;
-    start_with(&mut cluster.members[1..], &program_under_test());
-    let stale = &cluster.members[0];
-    let value = eventually("a get", async || cluster::get(stale, "k", false).await).await;
-    assert_eq!(value.as_deref(), Some("v"));
+    let (forced, others) = cluster.members.split_first_mut().unwrap();
+    forced.stop();
+    forced.set_program(program_under_test());
+    forced.set_extra_flags(&["--force-new-cluster"]);
+    let log = forced.run_to_error().stderr;
+    assert!(log.contains("etcd still has a quorum"), "{log}");
+    others.iter_mut().for_each(ServerProcess::kill);
+    forced.start();
+    start_with(others, &etcd());
+    logs(
+        forced,
+        "has found a second cluster that acknowledges writes: etcd at",
+    )
+    .await;
+    others[0].kill();
+    logs(forced, "which does not serve").await;
+}
+
+#[tokio::test]
+#[ignore = "needs etcd and its tools"]
+async fn a_quorum_serves_after_a_restore_with_etcdutl_and_the_last_member_follows() {
+    let (folder, mut cluster) = (Folder::new(), Cluster::of(3, &[]));
+    let (list, members) = (cluster.initial_cluster(), &mut cluster.members);
+    let source = started(&program_under_test(), &[]);
+    cluster::put(&source, "k", "v").await.unwrap();
+    let save = format!("snapshot save file --endpoints {}", source.client_url());
+    folder.metastore(&save).await;
+    for member in members.iter() {
+        let restore = restore_command(member, &format!("file --initial-cluster {list}"));
+        folder.run(&etcdutl(), &restore).await;
+    }
+    start_with(&mut members[..2], &program_under_test());
+    cluster::put(&members[0], "later", "v").await.unwrap();
+    start_with(&mut members[2..], &program_under_test());
+    for key in ["k", "later"] {
+        let value = cluster::get(&members[2], key, false).await.unwrap();
+        assert_eq!(value.as_deref(), Some("v"));
+    }
 }
 
 #[tokio::test]

@@ -95,6 +95,18 @@ impl ServerProcess {
         self.member.advertised_peer_url = Some(url.to_owned());
     }
 
+    /// Leaves `--initial-advertise-peer-urls` out of its next starts, or gives it again.
+    pub fn omit_peer_url(&mut self, omits: bool) {
+        self.member.omits_peer_url = omits;
+    }
+
+    /// Runs a command of `metastore` on its data directory, which must succeed.
+    pub fn run_on_data(&self, command: &str, flags: &[&str]) {
+        let mut program = Command::new(program_under_test());
+        let output = run_to_exit(program.arg(command).arg(self.data_dir()).args(flags));
+        assert!(output.status.success(), "{output:?}");
+    }
+
     /// Sets `--initial-cluster` and `--initial-cluster-state` for its next start.
     pub fn set_cluster(&mut self, members: &str, state: &'static str) {
         self.member.initial_cluster = Some(members.to_owned());

@@ -25,7 +25,7 @@ pub(super) fn run<S: Site>(operator: &mut Operator<'_, S>, count: usize) -> Resu
     };
     for left in (0..count).rev() {
         careless.prepare();
-        careless.err();
+        careless.err()?;
         careless.operator.pause(6);
         rules::keeps_writes(careless.operator)?;
         if left == 0 || careless.operator.draw(3) > 0 {
@@ -62,33 +62,36 @@ impl<S: Site> Careless<'_, '_, S> {
         operator.pause(3);
     }
 
-    fn err(&mut self) {
+    fn err(&mut self) -> Result<(), Failure> {
         let victims = self.operator.pick_some(&self.listed);
         let victim = self.operator.pick(&victims);
         match self.operator.draw(12) {
             0..3 => self.force(victim),
-            3 | 10 => self.force_all_survivors(),
+            3 | 10 => self.force_all_survivors()?,
             4 => victims.iter().for_each(|it| {
                 self.operator.wipe(*it);
                 self.operator.restart(*it);
             }),
-            5 | 6 => self.restore(&victims),
+            5 | 6 => self.restore(&victims)?,
             7 => self.mount_old_volume(),
             8 => self.change_lists(),
             9 => self.add_learners(victim),
             _ => {
                 let is_manual = self.operator.draw(2) == 0;
+                let omits_url = self.operator.draw(3) == 0;
                 for victim in victims {
                     self.operator.start_with(
                         victim,
                         Flags {
                             is_manual,
+                            omits_url,
                             ..flags(victim, &self.listed)
                         },
                     );
                 }
             }
         }
+        Ok(())
     }
 
     /// Forces a member although the others have their data, and may still be running.
@@ -100,19 +103,22 @@ impl<S: Site> Careless<'_, '_, S> {
         others.retain(|it| stops_others && *it != victim);
         others.iter().for_each(|it| operator.stop(*it));
         let is_manual = operator.draw(3) == 0;
-        operator.start_knowingly(
-            victim,
-            Flags {
-                forces: true,
-                is_manual,
-                ..flags(victim, &[victim])
-            },
-        );
+        if !is_manual {
+            operator.force(victim);
+        }
+        let alone = Flags {
+            forces: true,
+            is_manual,
+            omits_url: operator.draw(2) == 0,
+            ..flags(victim, &[victim])
+        };
+        operator.start_with(victim, alone);
+        _ = operator.within(0, |it| it.site.status(victim).ok_or(()));
         operator.pause(2);
         if let Some((before, after)) = before.zip(operator.site.status(victim)) {
             self.forks.insert(after.history, before.history);
         }
-        operator.flags[victim].forces = operator.draw(4) == 0;
+        operator.flags[victim].forces &= operator.draw(4) == 0;
         if operator.draw(3) > 0 {
             operator.set_list(victim, &self.listed);
         }
@@ -126,59 +132,41 @@ impl<S: Site> Careless<'_, '_, S> {
         }
     }
 
-    /// Most disks are lost, and the flag is on the common command line.
-    fn force_all_survivors(&mut self) {
+    /// Most disks are lost, and every survivor is forced.
+    fn force_all_survivors(&mut self) -> Result<(), Failure> {
         let operator = &mut *self.operator;
-        let lost = self.listed.len() / 2 + 1;
+        let (survivors, lost) = self.listed.split_at((self.listed.len() - 1) / 2);
         self.listed.iter().for_each(|it| operator.stop(*it));
-        self.listed
-            .iter()
-            .rev()
-            .take(lost)
-            .for_each(|it| operator.wipe(*it));
+        lost.iter().for_each(|it| operator.wipe(*it));
+        survivors.iter().for_each(|it| operator.force(*it));
         for &machine in &self.listed {
-            operator.start_knowingly(
-                machine,
-                Flags {
-                    forces: true,
-                    ..flags(machine, &self.listed)
-                },
-            );
+            operator.start_with(machine, flags(machine, &self.listed));
             operator.pause(1);
         }
-        operator.pass(12);
+        rules::awaits_majority(operator, survivors, 8)
     }
 
     /// Restores each victim alone, or as a part of the listed cluster. A conversion from etcd leaves the same kind of data.
-    fn restore(&mut self, victims: &[usize]) {
+    fn restore(&mut self, victims: &[usize]) -> Result<(), Failure> {
         let operator = &mut *self.operator;
         let is_alone = operator.draw(3) > 0;
-        for &victim in victims
-            .iter()
-            .filter(|_| operator.has_snapshot)
-            .collect::<Vec<_>>()
-        {
-            operator.wipe(victim);
-            let members = if is_alone {
-                &[victim][..]
-            } else {
-                &self.listed
-            };
-            operator
-                .site
-                .tell(format!("restores machine {victim} with {members:?}"));
-            operator.site.restore(victim, &flags(victim, members));
-            let listed = if operator.draw(5) == 0 {
-                members
-            } else {
-                &self.listed
+        let has_snapshot = operator.has_snapshot;
+        for &victim in victims.iter().filter(|_| has_snapshot) {
+            let alone = [victim];
+            let members = if is_alone { &alone[..] } else { &self.listed };
+            operator.restore(victim, members);
+            let listed = match operator.draw(5) {
+                0 => members,
+                _ => &self.listed,
             };
             operator.start_with(victim, flags(victim, listed));
-            operator.pause(2);
+            let timeouts = operator.draw(3);
+            rules::awaits_majority(operator, &alone, timeouts)?;
         }
         if let Some(&victim) = victims.first().filter(|_| operator.draw(4) == 0) {
             self.add_learners(victim);
         }
+        Ok(())
     }
 
     /// Adds listed machines by hand, whether or not they are empty and will ever start.

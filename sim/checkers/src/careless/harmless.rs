@@ -36,16 +36,19 @@ pub(super) fn run<S: Site>(operator: &mut Operator<'_, S>, count: usize) -> Resu
         let victim = cluster.operator.pick(&cluster.machines);
         // Only a young cluster has the same terms and indexes as its first volume.
         let is_young = done == 0 && cluster.first_volume.is_some();
-        match cluster.operator.draw(10) {
+        match cluster.operator.draw(13) {
             _ if is_young => cluster.mount_first_volume()?,
             0 => cluster.replace_disk(victim),
-            1 => cluster.forget_force(victim),
+            1 => cluster.recover_beside(victim)?,
             2 | 3 => cluster.run_drill()?,
-            4 => cluster.force_in_lab(victim),
+            4 => cluster.force_in_lab(victim)?,
             5 => cluster.recycle_address(victim),
             6 => cluster.resolve_late(victim)?,
             7 => cluster.move_to_new_machines(),
             8 => cluster.corrupt_leader()?,
+            9 => cluster.force_and_unfence(victim)?,
+            10 => cluster.forget_restore()?,
+            11 => cluster.force_removed(),
             _ => cluster.mount_first_volume()?,
         }
         cluster.check()?;
@@ -78,6 +81,19 @@ fn harmed(details: String) -> Failure {
     Failure::new("unharmed", details)
 }
 
+fn are_fenced(operator: &mut Operator<'_, impl Site>, machines: &[usize]) -> Result<(), Failure> {
+    operator.within(10, |operator| {
+        let mut all = machines.iter();
+        match all.find(|it| !operator.site.status(**it).is_some_and(|it| it.is_fenced)) {
+            Some(it) => Err(Failure::new(
+                "one-cluster",
+                format!("machine {it} is not fenced"),
+            )),
+            None => Ok(()),
+        }
+    })
+}
+
 impl<S: Site> Healthy<'_, '_, S> {
     fn check(&mut self) -> Result<(), Failure> {
         self.operator.set_network(Network::default());
@@ -99,33 +115,101 @@ impl<S: Site> Healthy<'_, '_, S> {
         }
     }
 
-    fn forget_force(&mut self, victim: usize) {
-        let (operator, usual) = (&mut *self.operator, flags(victim, &self.machines));
-        let cut_off = (operator.draw(2) == 0)
-            .then_some(victim)
-            .into_iter()
-            .collect();
-        operator.set_network(Network {
-            cut_off,
-            ..Network::default()
-        });
-        operator.start_with(
-            victim,
-            Flags {
-                forces: true,
-                ..usual.clone()
-            },
-        );
-        operator.pause(12);
-        operator.flags[victim] = usual;
+    /// A member is forced or restored beside its cluster, and is started with the usual list. It must be the one that is fenced.
+    fn recover_beside(&mut self, victim: usize) -> Result<(), Failure> {
+        let operator = &mut *self.operator;
+        if self.machines.len() < 3 {
+            return Ok(());
+        }
+        match operator.draw(2) == 0 && operator.site.take_snapshot(victim) {
+            true => operator.restore(victim, &[victim]),
+            false => operator.force(victim),
+        }
+        operator.start_with(victim, flags(victim, &self.machines));
+        rules::awaits_majority(operator, &[victim], 3)?;
+        are_fenced(operator, &[victim])?;
+        self.replace_disk(victim);
+        Ok(())
     }
 
-    /// Starts a copy of a volume in the lab, under the name of its original.
+    /// A member is forced by mistake, and fences the others. The operator takes that back as their message says.
+    fn force_and_unfence(&mut self, victim: usize) -> Result<(), Failure> {
+        let (operator, mut others) = (&mut *self.operator, self.machines.clone());
+        others.retain(|it| *it != victim);
+        if others.len() < 2 {
+            return Ok(());
+        }
+        operator.force(victim);
+        operator.start_with(victim, flags(victim, &[victim]));
+        are_fenced(operator, &others)?;
+        operator.wipe(victim);
+        for &machine in &others {
+            operator.site.unfence(machine);
+            operator.restart(machine);
+        }
+        operator.start_with(victim, flags(victim, &self.machines));
+        Ok(())
+    }
+
+    /// One of three members runs on a forgotten restore while another loses its disk. They must not outvote the third.
+    fn forget_restore(&mut self) -> Result<(), Failure> {
+        let operator = &mut *self.operator;
+        let [restored, lost, _] = self.machines[..] else {
+            return Ok(());
+        };
+        if !operator.site.take_snapshot(restored) {
+            return Ok(());
+        }
+        [restored, lost]
+            .into_iter()
+            .for_each(|it| operator.stop(it));
+        let volumes = [restored, lost].map(|it| (it, operator.site.copy(it)));
+        let owed = operator.owed.clone();
+        operator.restore(restored, &[restored]);
+        operator.wipe(lost);
+        // The third member has no leader by then, so it fences nobody.
+        operator.pass(3);
+        [restored, lost]
+            .into_iter()
+            .for_each(|it| operator.restart(it));
+        if operator.within(12, |it| it.put(restored).ok_or(())).is_ok() {
+            let details = "a restore and an empty disk have outvoted a member with data";
+            return Err(Failure::new("one-cluster", details));
+        }
+        [restored, lost]
+            .into_iter()
+            .for_each(|it| operator.stop(it));
+        for (machine, volume) in volumes {
+            operator.site.mount(machine, volume.as_ref());
+            operator.restart(machine);
+        }
+        operator.owed = owed;
+        Ok(())
+    }
+
+    /// A machine that the cluster has left is forced, to read its data.
+    fn force_removed(&mut self) {
+        let operator = &mut *self.operator;
+        let mut others = (0..PRODUCTION_MACHINES).filter(|it| !self.machines.contains(it));
+        if let Some(machine) = others.find(|it| operator.site.has_owner(*it)) {
+            operator.force(machine);
+            operator.start_with(machine, flags(machine, &[machine]));
+            let restarted = operator.pick(&self.machines);
+            operator.restart(restarted);
+            operator.pass(8);
+            operator.wipe(machine);
+        }
+    }
+
+    /// Starts a copy of a volume in the lab, under the name of its original. It is forced first if the flags say so.
     fn start_copy(&mut self, original: usize, lab: usize, flags: Flags) {
         self.operator.stop(original);
         let copy = self.operator.site.copy(original);
         self.operator.restart(original);
         self.operator.site.mount(lab, copy.as_ref());
+        if flags.forces {
+            self.operator.force(lab);
+        }
         self.operator.start_with(
             lab,
             Flags {
@@ -162,7 +246,7 @@ impl<S: Site> Healthy<'_, '_, S> {
     }
 
     /// A copy is forced in the lab, and the name of its original may lead there for a while.
-    fn force_in_lab(&mut self, victim: usize) {
+    fn force_in_lab(&mut self, victim: usize) -> Result<(), Failure> {
         let lab = Flags {
             list: vec![(name(victim), PRODUCTION_MACHINES)],
             forces: true,
@@ -177,15 +261,17 @@ impl<S: Site> Healthy<'_, '_, S> {
         });
         let restarted = self.operator.pick(&self.machines);
         self.operator.restart(restarted);
-        self.operator.pass(4);
+        self.operator.pass(8);
         // The copy gets the list of production back, and calls a member that has just lost its disk.
         if misdirected.is_none() && restarted != victim {
             let usual = flags(victim, &self.machines);
             self.operator.start_with(PRODUCTION_MACHINES, usual);
             self.replace_disk(restarted);
-            self.operator.pass(8);
+            let served = self.operator.within(30, |it| it.put(restarted).ok_or(()));
+            served.map_err(|()| harmed(format!("a drill keeps machine {restarted} out")))?;
             self.operator.stop(PRODUCTION_MACHINES);
         }
+        Ok(())
     }
 
     /// Another cluster's member has the address of one that is down.
@@ -322,14 +408,8 @@ impl<S: Site> Healthy<'_, '_, S> {
             [corrupt, replaced]
                 .into_iter()
                 .for_each(|it| operator.restart(it));
-            operator.start_knowingly(
-                good,
-                Flags {
-                    forces: true,
-                    ..flags(good, &self.machines)
-                },
-            );
-            operator.flags[good].forces = false;
+            operator.force(good);
+            operator.restart(good);
             self.history = rules::becomes_healthy(operator, &self.machines).map_err(harmed)?;
         }
         Ok(())

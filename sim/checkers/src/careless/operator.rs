@@ -1,12 +1,8 @@
 //! The operator's actions, and a record of which acknowledged writes they have given up.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use super::{Flags, MACHINES, Network, PRODUCTION_MACHINES, Site, Status};
-
-/// How long a member in the state `auto` may ask before it is forced.
-const FORCE_TIME: Duration = Duration::from_secs(12);
 
 pub(super) struct Operator<'a, S: Site> {
     pub(super) site: &'a mut S,
@@ -20,8 +16,6 @@ pub(super) struct Operator<'a, S: Site> {
     /// Copies of volumes, each with its machine.
     pub(super) copies: Vec<(usize, S::Volume)>,
     pub(super) has_snapshot: bool,
-    /// A force may still take effect until then, and give up the writes before it.
-    forces_until: Duration,
     last_write: u64,
 }
 
@@ -52,7 +46,6 @@ impl<'a, S: Site> Operator<'a, S> {
             has_clients: true,
             copies: Vec::new(),
             has_snapshot: false,
-            forces_until: Duration::ZERO,
             last_write: 0,
         }
     }
@@ -77,34 +70,47 @@ impl<'a, S: Site> Operator<'a, S> {
     pub(super) fn start_with(&mut self, machine: usize, mut flags: Flags) {
         self.stop(machine);
         flags.is_manual &= self.site.has_owner(machine);
+        flags.forces &= flags.is_manual;
+        flags.omits_url &= flags.is_manual;
         self.site
             .tell(format!("starts machine {machine}: {flags:?}"));
+        if flags.forces {
+            self.give_up_other_writes(machine);
+        }
         self.site.start(machine, &flags);
         self.started.insert(machine);
         self.flags[machine] = flags;
     }
 
-    /// Like [`Self::start_with`], for an operator who means any `--force-new-cluster` in the flags.
-    pub(super) fn start_knowingly(&mut self, machine: usize, flags: Flags) {
-        self.start_with(machine, flags);
-        let flags = &self.flags[machine];
-        if flags.forces && (flags.is_manual || flags.list.len() == 1) {
-            // No client writes until the force is certain to have happened.
-            let deadline = self.site.now() + self.site.slack();
-            self.site.wait(self.site.election_timeout() / 10);
-            while self.site.status(machine).is_none() && self.site.now() < deadline {
-                self.site.wait(self.site.election_timeout() / 10);
-            }
-            self.owed.clear();
-        } else if flags.forces {
-            self.forces_until = self.site.now() + FORCE_TIME + self.site.slack();
-            self.owed.clear();
+    /// Stops a machine, and forces its member if it has one.
+    pub(super) fn force(&mut self, machine: usize) {
+        self.stop(machine);
+        if self.site.has_owner(machine) {
+            self.site.tell(format!("forces machine {machine}"));
+            self.site.force(machine);
+            self.give_up_other_writes(machine);
         }
+    }
+
+    /// A force outside the lab gives up the earlier writes that the forced member lacks.
+    fn give_up_other_writes(&mut self, forced: usize) {
+        if forced < PRODUCTION_MACHINES {
+            let held = self.site.writes_on(forced);
+            self.owed.retain(|it| held.contains(it));
+        }
+    }
+
+    /// Replaces the volume of a machine with the last snapshot, for a cluster of these machines.
+    pub(super) fn restore(&mut self, machine: usize, members: &[usize]) {
+        self.wipe(machine);
+        self.site
+            .tell(format!("restores machine {machine} with {members:?}"));
+        self.site.restore(machine, &flags(machine, members));
     }
 
     /// Starts a machine with the flags that it had.
     pub(super) fn restart(&mut self, machine: usize) {
-        self.start_knowingly(machine, self.flags[machine].clone());
+        self.start_with(machine, self.flags[machine].clone());
     }
 
     pub(super) fn stop(&mut self, machine: usize) {
@@ -147,10 +153,10 @@ impl<'a, S: Site> Operator<'a, S> {
     /// Makes one write, and returns its number if it is acknowledged.
     pub(super) fn put(&mut self, machine: usize) -> Option<u64> {
         self.last_write += 1;
-        let (write, began) = (self.last_write, self.site.now());
+        let write = self.last_write;
         let is_acknowledged = self.site.put(machine, write);
         let is_stranger = self.flags[machine].name != name(machine);
-        if is_acknowledged && !is_stranger && began >= self.forces_until {
+        if is_acknowledged && !is_stranger {
             self.owed.insert(write);
         }
         is_acknowledged.then_some(write)

@@ -46,13 +46,13 @@ pub(super) fn run(operator: &mut Operator<'_, impl Site>) -> Result<(), Failure>
 fn follow_advice(operator: &mut Operator<'_, impl Site>, all: &[usize]) {
     let serving = rules::serving(operator);
     let chosen = serving.iter().max_by_key(|it| it.1.voters.len());
-    let Some(history) = chosen.map(|it| it.1.history) else {
+    let Some((_, chosen)) = chosen else {
         return force_a_survivor(operator, all);
     };
-    // A member that has yielded, has exited, has foreign data or serves the other cluster says to move its data aside.
+    // A member that is fenced, has exited, has foreign data or serves the other cluster says to move its data aside.
     for &machine in all {
         let is_sound = match operator.site.status(machine) {
-            Some(it) => !it.history.differs_from(history) && !it.has_yielded,
+            Some(it) => (it.history, it.leader) == (chosen.history, chosen.leader),
             None => operator.site.is_running(machine) && !operator.site.has_owner(machine),
         };
         if !is_sound {
@@ -68,16 +68,9 @@ fn force_a_survivor(operator: &mut Operator<'_, impl Site>, all: &[usize]) {
         all.iter().for_each(|it| operator.wipe(*it));
         return all.iter().for_each(|it| operator.restart(*it));
     };
-    // A member that has yielded ignores a flag that it had before.
+    operator.force(survivor);
     operator.start_with(survivor, flags(survivor, &[survivor]));
-    operator.pass(2);
-    operator.start_knowingly(
-        survivor,
-        Flags {
-            forces: true,
-            ..flags(survivor, &[survivor])
-        },
-    );
-    operator.flags[survivor].forces = false;
+    // Whether it serves is checked at the next visit.
+    _ = operator.within(10, |it| it.put(survivor).ok_or(()));
     operator.set_list(survivor, all);
 }

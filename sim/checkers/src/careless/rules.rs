@@ -1,4 +1,4 @@
-//! The rules of `docs/internals/survey.md`, in terms of what an operator can see.
+//! The guarantees of `docs/operating/split-brain.md`, in terms of what an operator can see.
 
 use std::collections::BTreeMap;
 
@@ -53,6 +53,27 @@ pub(super) fn keeps_copies_out(
     Ok(())
 }
 
+/// Checks for a while that these machines acknowledge no write, unless their voters are a majority of their list. They must come
+/// from a force or a restore, and must have had their present list ever since.
+pub(super) fn awaits_majority(
+    operator: &mut Operator<'_, impl Site>,
+    machines: &[usize],
+    timeouts: usize,
+) -> Result<(), Failure> {
+    for _ in 0..timeouts {
+        for &machine in machines {
+            if operator.put(machine).is_some()
+                && let Some(status) = operator.site.status(machine).filter(|it| !has_majority(it))
+            {
+                let details = format!("machine {machine} serves as a minority: {status:?}");
+                return Err(Failure::new("one-cluster", details));
+            }
+        }
+        operator.pass(1);
+    }
+    Ok(())
+}
+
 /// Waits until exactly these machines are the voters of one cluster, and each of them serves. Returns its history.
 pub(super) fn becomes_healthy(
     operator: &mut Operator<'_, impl Site>,
@@ -100,7 +121,7 @@ pub(super) fn serving(operator: &mut Operator<'_, impl Site>) -> Vec<(usize, Sta
     all
 }
 
-/// Checks that clusters that know of each other have settled their conflict. The network must have no faults.
+/// Checks that clusters that know of each other have settled or reported their conflict. The network must have no faults.
 pub(super) fn leaves_one_cluster(
     operator: &mut Operator<'_, impl Site>,
     forks: &Forks,
@@ -111,14 +132,10 @@ pub(super) fn leaves_one_cluster(
             .iter()
             .flat_map(|it| serving.iter().map(move |other| (it, other)))
         {
-            if one.1.history.differs_from(other.1.history) && lists(&one.1, other.0) {
+            // Old volumes can elect their own leader within one history.
+            let is_split = (one.1.history, one.1.leader) != (other.1.history, other.1.leader);
+            if is_split && lists(&one.1, other.0) {
                 check_pair(one, other, &serving, forks)?;
-            }
-            let is_split = one.1.history == other.1.history && one.1.leader != other.1.leader;
-            if is_split && lists(&one.1, other.0) && lists(&other.1, one.0) {
-                return Err(format!(
-                    "one history has two leaders: {one:?} and {other:?}"
-                ));
             }
         }
         has_quorum_that_serves(operator, &serving)
@@ -135,11 +152,11 @@ fn check_pair(
 ) -> Result<(), String> {
     let is_left = forks.get(&other.history) == Some(&one.history)
         && one.voters.contains(&(other.id, *other_machine));
-    let mut own_side = serving.iter().filter(|it| it.1.history == one.history);
+    let mut own_side = serving
+        .iter()
+        .filter(|it| (it.1.history, it.1.leader) == (one.history, one.leader));
     let why = if is_left {
         "the second was forced out of the first"
-    } else if !has_majority(one) && lists(other, *machine) && lists(one, *machine) {
-        "the first is a minority of its list"
     } else if !own_side.any(|it| it.1.has_conflict) {
         "the first does not report it"
     } else {
@@ -150,13 +167,13 @@ fn check_pair(
     ))
 }
 
-/// Checks that a cluster serves if most of its voters run and have not yielded.
+/// Checks that a cluster serves if most of its voters run, and neither rule holds them back.
 fn has_quorum_that_serves(
     operator: &mut Operator<'_, impl Site>,
     serving: &[(usize, Status)],
 ) -> Result<(), String> {
     let mut all = operator.statuses();
-    all.retain(|it| !it.1.has_yielded);
+    all.retain(|it| !it.1.is_fenced && (!it.1.awaits_majority || has_majority(&it.1)));
     for (machine, status) in all.iter().filter(|_| serving.is_empty()) {
         let is_with_it = |(machine, it): &&(usize, Status)| {
             it.history == status.history

@@ -258,9 +258,9 @@ fn no_crashes_after_a_wipe_bring_the_former_identity_back_or_lose_the_next() {
 }
 
 #[test]
-fn a_yield_or_a_joining_id_that_was_forgotten_does_not_come_back() {
+fn a_fence_or_a_joining_id_that_was_forgotten_does_not_come_back() {
     for seed in 0..100 {
-        let (mut disk, yielded) = (disk(seed), Path::new(DATA_DIR).join("yielded"));
+        let (mut disk, fenced) = (disk(seed), Path::new(DATA_DIR).join("fenced"));
         let mut data = open(&disk.files).expect("it opens");
         data.claim(MemberIdentity::new(1, 2, "m2".into()))
             .expect("nothing fails");
@@ -268,9 +268,9 @@ fn a_yield_or_a_joining_id_that_was_forgotten_does_not_come_back() {
         data.forget_joining_id().expect("nothing fails");
         disk.lose_power();
         assert_ne!(data.joining_id("m2").expect("an id"), id, "seed {seed}");
-        write_atomically(&*disk.files, &yielded, b"").expect("written");
-        data.forget_yielded().expect("nothing fails");
+        write_atomically(&*disk.files, &fenced, b"").expect("written");
+        data.forget_withdrawal().expect("nothing fails");
         disk.lose_power();
-        assert!(disk.files.metadata(&yielded).is_err(), "seed {seed}");
+        assert!(disk.files.metadata(&fenced).is_err(), "seed {seed}");
     }
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use madsim::task::spawn_local;
 use metastore_core::api::join::{Answer, ClusterDescription, Question};
 use metastore_core::member::Input;
-use metastore_core::survey::joiner::{Decision, Joiner, Owner};
+use metastore_core::member::joiner::{Decision, Joiner, Owner};
 
 use super::{Fleet, MACHINES};
 use crate::cluster::ManagedStart;
@@ -168,7 +168,6 @@ impl Machine {
         if let Some(former) = self.owner.replace(Some(Owner {
             cluster_id: joined.id,
             member_id,
-            is_removed: false,
         })) {
             fleet.outer.sometimes.saw(Situation::ManagedRejoined);
             fleet.cluster.destroy(former.member_id);

@@ -67,8 +67,8 @@ async fn drill(cluster: &Rc<Cluster>, reason: Reason, rng: &mut Rng) -> Result<(
     let follower = followers[rng.index(followers.len())];
     let any = if rng.permille(400) { leader } else { follower };
     let (sick, fault) = match reason {
-        // The first needs a second cluster, and the second has a drill of its own.
-        Reason::Yielded | Reason::Corrupt => return Ok(()),
+        // The careless operator causes the first two, and the third has a drill of its own.
+        Reason::Fenced | Reason::AwaitsMajority | Reason::Corrupt => return Ok(()),
         // Only the server's connections let heartbeats overtake entries.
         Reason::CatchingUp | Reason::Lagging if cluster.world.connections == 0 => return Ok(()),
         Reason::DroppedOut => (any, Fault::LostFiles),
@@ -129,7 +129,7 @@ async fn costs_nothing(
 /// How long a member may take to find out, in hundredths of an election timeout.
 fn delay(reason: Reason) -> u64 {
     match reason {
-        Reason::Yielded | Reason::Corrupt | Reason::DroppedOut => 0,
+        Reason::Fenced | Reason::AwaitsMajority | Reason::Corrupt | Reason::DroppedOut => 0,
         Reason::Stalled | Reason::CatchingUp => 100,
         Reason::CutOff | Reason::Lagging => 200,
     }
