@@ -114,7 +114,9 @@ impl MembershipProtocols {
         let own = standing(cx);
         if let Some(caller) = &question.standing {
             self.survey.handle_call(cx, &own, caller);
-            self.fencing.handle_peer(&own, caller);
+            if let Some(fence) = self.fencing.handle_call(cx.now, &own, caller) {
+                return Err(Stop::Fenced(fence.into()));
+            }
             let serves_with_this_member =
                 caller.serves() && caller.lists(&own.member.name, &own.member.peer_urls);
             self.peer_directories

@@ -104,19 +104,25 @@ fn prepare(config: &Config, dir: &EtcdDir) -> Result<Arc<Source>> {
     Ok(source)
 }
 
-/// etcd stops when it reaches a member that was forced out of its cluster, but it cannot understand one that runs MetaStore.
+/// A forced conversion begins an unrelated cluster, so it cannot fence the members that it leaves.
 async fn check_left_members(source: &Source, peers: &ConversionPeers) -> Result<()> {
-    let serving = join::Answer::Etcd {
-        cluster_id: source.offer.cluster_id,
-        serves: true,
-    };
     let left = source.fork.iter().flat_map(|it| &it.left);
     for (member, answer) in
         join_all(left.map(async |it| (it, peers.who_is_at(&it.peer_urls).await))).await
     {
+        let serves = match answer {
+            Some(join::Answer::Etcd { cluster_id, serves }) => {
+                serves && cluster_id == source.offer.cluster_id
+            }
+            // A conversion keeps the ids of the members, but draws a new one for their cluster.
+            Some(join::Answer::Member { standing, .. }) => {
+                standing.serves() && standing.has_member(source.offer.member_id)
+            }
+            _ => false,
+        };
         ensure!(
-            answer.as_ref() != Some(&serving),
-            "--force-new-cluster: etcd still has a quorum at {}, so there would be two clusters. To convert the cluster, stop \
+            !serves,
+            "--force-new-cluster: the cluster of this member still has a quorum at {}, so there would be two clusters. To convert the cluster, stop \
              all members and start MetaStore on each without that flag. To go on with this member alone, stop the others first. \
              For a drill, restore a snapshot instead",
             member.peer_urls.join(",")
@@ -173,7 +179,8 @@ impl Rounds<'_> {
                 Decision::OtherCluster(id) => self.report(
                     id,
                     "it runs MetaStore on other data. If it was started empty, stop it, and give it etcd's data or remove it in \
-                     etcd. Only if its cluster has been serving, replace this member",
+                     etcd. After a restore, restore this member from the same snapshot as the others. Only if its cluster has been \
+                     serving, replace this member",
                 ),
             }
             sleep(ROUND_PAUSE).await;

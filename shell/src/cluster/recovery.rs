@@ -5,6 +5,7 @@ use metastore_disk::data_dir::{DataDir, MemberIdentity};
 use metastore_disk::files::RealFiles;
 use metastore_disk::recovery::{self, Loading, OpenedData, RecoveryError};
 use metastore_disk::store::StoreOptions;
+use metastore_disk::wal_error::WalError;
 use metastore_disk::wal_file::WalOptions;
 
 use crate::backup::bookmark::BookmarkFile;
@@ -46,7 +47,7 @@ fn wal_options(config: &Config, memory: MemoryBudget) -> WalOptions {
 /// Forces a new cluster on the data directory of a stopped member. Returns the peer URLs that the member then has.
 ///
 /// # Errors
-/// If the directory is in use or has no usable data, or if the member has no URLs to keep and none are given.
+/// If the directory is in use or has no usable data, or if the member has left its cluster and no URLs are given.
 pub fn force_new_cluster(config: &Config) -> Result<Vec<String>> {
     let mut data = DataDir::open(&config.data_dir)?;
     if let Some(path) = &config.wal_dir {
@@ -55,12 +56,22 @@ pub fn force_new_cluster(config: &Config) -> Result<Vec<String>> {
     let identity = data.identity().cloned();
     let identity = identity.context("the directory has no member")?;
     let resources = (MemoryBudget::find(None), raise_file_limit()?);
-    let mut opened = recover(config, &mut data, &identity, resources)?;
+    let mut opened = match recover(config, &mut data, &identity, resources) {
+        Err(RecoveryError::Wal(WalError::Missing { dir })) if config.wal_dir.is_none() => {
+            bail!(
+                "{} has no WAL; if the member has a --wal-dir, give that too",
+                dir.display()
+            )
+        }
+        opened => opened?,
+    };
     let members = opened.lineage()?.members;
-    if !config.has_given_peer_urls && members.iter().all(|it| it.id != identity.member_id) {
+    if !config.has_given_peer_urls
+        && (data.is_retired()? || members.iter().all(|it| it.id != identity.member_id))
+    {
         bail!(
-            "this member was removed from its cluster or never joined it, so its data may be out of date and have no peer \
-             URLs for it. To force it nevertheless, give --initial-advertise-peer-urls"
+            "this member was removed, is corrupt or has never joined, so its cluster may be serving better data. To force it \
+             nevertheless, give --initial-advertise-peer-urls"
         );
     }
     force(config, (&data, &mut opened), identity.member_id)?;

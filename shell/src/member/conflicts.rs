@@ -98,7 +98,7 @@ impl Conflicts {
         let (what, remedy) = match conflict {
             Conflict::SplitBrain => (
                 format!("{name} has found a second cluster that acknowledges writes: {rival}."),
-                format!("If neither side is fenced within seconds, choose one. For each member of the other: {}. If both are meant to run, as in a drill, take them off each other's lists, or keep them from reaching each other.", self.giving_up("it")),
+                format!("Unless one side is fenced soon, choose one. For each member of the other: {}. If both are meant to run, as in a drill, take them off each other's lists, or keep them from reaching each other.", self.giving_up("it")),
             ),
             Conflict::Original => (
                 format!("{name} runs on a copy of the data directory of a member that is running too: {rival}. They do not serve the same data."),
@@ -125,6 +125,9 @@ impl Conflicts {
             FenceCause::Force => {
                 "One of its members was forced into that cluster. This member keeps its data, which may have acknowledged writes that the other cluster lacks"
             }
+            FenceCause::Superseded => {
+                "That cluster has a later membership, so this member runs on an old copy of its data directory. It keeps its data, which may have acknowledged writes that the other cluster lacks"
+            }
             FenceCause::Minority => {
                 "That cluster serves on its list, of which this member's cluster has never had a majority. This member keeps its data, and has acknowledged no write since its force or restore"
             }
@@ -137,7 +140,7 @@ impl Conflicts {
                 rival(&fence.by)
             ),
             remedy: format!(
-                "To go on with the other cluster, {}. To go on with this member's data, stop the other cluster, run `metastore unfence` on the data directory of each fenced member, and restart those.",
+                "To go on with the other cluster, {}. To go on with this member's data, stop the members of the other cluster and move their data directories aside, run `metastore unfence` on the data directory of each fenced member, and restart those.",
                 self.giving_up("this member")
             ),
         }
@@ -150,7 +153,7 @@ impl Conflicts {
             false => "add it as a new member with `etcdctl member add`",
         };
         format!(
-            "stop {member}, save what you need with `metastore snapshot export`, move its data directory aside with any `--wal-dir`, and {join}"
+            "stop {member}, save what you need with `metastore snapshot export` (or etcd's tools, if it runs etcd), move its data directory aside with any `--wal-dir`, and {join}"
         )
     }
 }

@@ -13,8 +13,10 @@ pub(crate) const IS_ETCD: &str = "this peer is etcd, and members of etcd and Met
     members and start MetaStore on each data directory, or move to a new cluster with `metastore migrate`";
 
 const TIMEOUT: Duration = Duration::from_secs(3);
-/// With its default flags, etcd gives up a read after seven seconds without a quorum.
-const READ_TIMEOUT: Duration = Duration::from_secs(8);
+/// etcd gives up a read by itself, after seven seconds with its default flags.
+const READ_TIMEOUT: Duration = Duration::from_secs(30);
+/// The reads that an election may end.
+const READ_ATTEMPTS: usize = 4;
 const RESPONSE_BYTES_MAX: u64 = 4096;
 
 /// Asks for `/version`, which etcd serves on its peer URLs in HTTP/1.
@@ -27,14 +29,21 @@ pub(super) async fn is_etcd(url: &Url, dialer: &Dialer) -> bool {
 /// Returns an [`Answer::Etcd`] if etcd is at this URL. Its peer port has no status, but etcd 3.5 to 3.7 make a linearizable
 /// read before they answer `/downgrade/enabled`.
 pub(super) async fn ask(url: &Url, dialer: &Dialer) -> Option<Answer> {
-    let head = get(
-        url,
-        dialer,
-        "/downgrade/enabled",
-        ("\r\n\r\n", READ_TIMEOUT),
-    )
-    .await;
-    let mut lines = head.lines();
+    let mut response = String::new();
+    for _ in 0..READ_ATTEMPTS {
+        response = get(
+            url,
+            dialer,
+            "/downgrade/enabled",
+            ("\r\n\r\n", READ_TIMEOUT),
+        )
+        .await;
+        // The member that is being forced may have been their leader until a moment ago.
+        if !response.contains("leader changed") {
+            break;
+        }
+    }
+    let mut lines = response.lines();
     let serves = lines.next()?.split(' ').nth(1) == Some("200");
     let id = lines.find_map(|it| it.strip_prefix("X-Etcd-Cluster-Id: "))?;
     let cluster_id = u64::from_str_radix(id, 16).ok()?;

@@ -1,24 +1,25 @@
-//! The two rules by which a member stops serving in favour of another cluster. `docs/operating/split-brain.md` states them.
+//! The rules by which a member stops serving in favour of another cluster. `docs/operating/split-brain.md` states them.
 //!
-//! A fence changes no data and can be lifted, so a wrong one costs only availability. The evidence is always an answer from an
-//! address that this member has dialled. A call or a timeout can delay a fence, but never causes one.
+//! A fence changes no data and can be lifted, so a wrong one costs only availability. The evidence is the word of a cluster
+//! that serves. A timeout can delay a fence, but never causes one.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::api::join::MemberList;
+use crate::api::response::MemberInfo;
 use crate::api::standing::{Fence, FenceCause, Standing};
 
 /// Decides whether a member is fenced.
 pub(crate) struct Fencing {
     fence: Option<Fence>,
-    /// The members that answers say were forced, by their ids.
+    /// The members that answers say were forced, by their ids. A leader that seems to be superseded has its own id here.
     suspects: BTreeMap<u64, Suspicion>,
     /// For how long a suspicion must go uncontradicted.
     patience: Duration,
 }
 
-/// The times of the first and the last answer that has shown a force.
+/// The times of the first and the last answer that has shown it.
 struct Suspicion {
     first: Duration,
     last: Duration,
@@ -46,12 +47,28 @@ impl Fencing {
     }
 
     /// Drops the suspicions that a member of the same history contradicts with a call or an answer.
-    pub(crate) fn handle_peer(&mut self, own: &Standing, peer: &Standing) {
+    fn handle_peer(&mut self, own: &Standing, peer: &Standing) {
         // A member that is catching up may be in the forced history.
         if peer.history == own.history && peer.history.id != 0 && !peer.is_fenced {
             self.suspects
-                .retain(|suspect, _| !contradicts(own, peer, *suspect));
+                .retain(|id, _| *id == own.member.id || !contradicts(own, peer, *id));
         }
+    }
+
+    /// Judges a call. Returns the fence if this member must stop serving now.
+    pub(crate) fn handle_call(
+        &mut self,
+        now: Duration,
+        own: &Standing,
+        caller: &Standing,
+    ) -> Option<Fence> {
+        self.handle_peer(own, caller);
+        // The old volume of a sole voter knows no address to ask. Only for that cause a call is evidence, as a message is in
+        // etcd. No drill or stranger has this history and a leader.
+        let is_own_cluster =
+            caller.history == own.history && caller.lists(&own.member.name, &own.member.peer_urls);
+        let url = caller.member.peer_urls.first().filter(|_| is_own_cluster)?;
+        self.handle_answer(now, own, (url, caller))
     }
 
     /// Judges the answer of `other` from `url`. Returns the fence if this member must stop serving now.
@@ -65,11 +82,15 @@ impl Fencing {
         self.handle_peer(own, other);
         // A member that is catching up knows neither the history nor the members of its own cluster. And giving way to a
         // cluster that does not serve would leave none that does.
-        if own.history.id == 0 || !own.history.differs_from(other.history) || !other.serves() {
+        if own.history.id == 0 || !other.serves() {
             return None;
         }
         let mut listed = MemberList(&own.list).entries();
-        let cause = if own.awaits_majority && listed.any(|it| it == (&*other.member.name, url)) {
+        let cause = if own.history == other.history {
+            // A leader that has merely been deposed notices that within two election timeouts.
+            let is_confirmed = is_superseded(own, other) && self.confirms(now, own.member.id);
+            is_confirmed.then_some(FenceCause::Superseded)?
+        } else if own.awaits_majority && listed.any(|it| it == (&*other.member.name, url)) {
             // This cluster has never served, so it has acknowledged nothing. If it went on waiting, a disk that the other
             // one loses later could give it the majority.
             FenceCause::Minority
@@ -89,16 +110,33 @@ impl Fencing {
         self.fence.clone()
     }
 
-    /// Records an answer that shows the force of a member, and returns whether the peers have had their time to contradict it.
-    fn confirms(&mut self, now: Duration, forced: u64) -> bool {
+    /// Records an answer that speaks against a member, and returns whether the peers have had their time to contradict it.
+    fn confirms(&mut self, now: Duration, suspect: u64) -> bool {
         // After a gap in the answers, nobody has been asked in between.
         self.suspects.retain(|_, it| now <= it.last + self.patience);
         let (first, last) = (now, now);
-        let suspicion = self.suspects.entry(forced);
+        let suspicion = self.suspects.entry(suspect);
         let suspicion = suspicion.or_insert(Suspicion { first, last });
         suspicion.last = now;
         now >= suspicion.first + self.patience
     }
+}
+
+/// Whether `own` leads a membership that `other` has left behind, while that has another leader.
+///
+/// Old volumes may have changed their membership too, and then at any index. So `other` must know of every addition, promotion
+/// and removal that `own` knows of. If each side knows of one that the other lacks, both go on.
+fn is_superseded(own: &Standing, other: &Standing) -> bool {
+    let is_removed = |id: &u64| other.removed.contains(id);
+    let is_known = |member: &MemberInfo| {
+        let mut same = other.members.iter().filter(|it| it.id == member.id);
+        is_removed(&member.id) || same.any(|it| member.is_learner || !it.is_learner)
+    };
+    own.leads()
+        && other.leader != own.leader
+        && other.membership_index > own.membership_index
+        && own.members.iter().all(is_known)
+        && own.removed.iter().all(is_removed)
 }
 
 /// The member of `own` that was forced into the cluster of `other`, if that has answered in the place of a member.

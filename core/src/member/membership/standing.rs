@@ -55,6 +55,7 @@ pub(crate) fn standing(cx: &Context) -> Standing {
         },
         forks: published.cluster.forks(),
         members: published.members.to_vec(),
+        removed: data.state.removed().iter().copied().collect(),
         membership_index: cx.newest_membership().log_id().map_or(0, |it| it.index()),
         list: match &*published.cluster.desired_list {
             "" => own_list(cx).0.to_owned(),

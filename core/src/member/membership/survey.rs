@@ -22,6 +22,9 @@ const MEMORY_ROUNDS: u64 = 10;
 /// An election or a start takes fewer rounds than this, so what it causes is not reported.
 const TRANSIENT_ROUNDS: u64 = 3;
 
+/// The removed members that fit into a question.
+const REMOVED_MAX: usize = 1024;
+
 /// Anybody can call, so no caller is recorded beyond this many sightings.
 const SIGHTINGS_MAX: usize = 16;
 
@@ -86,6 +89,7 @@ impl Survey {
         self.hinted.clear();
         if !urls.is_empty() {
             own.forks.clear();
+            own.removed.truncate(REMOVED_MAX);
             let question = Question {
                 name: own.member.name.clone(),
                 peer_urls: own.member.peer_urls.clone(),

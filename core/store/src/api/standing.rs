@@ -17,7 +17,9 @@ pub struct Standing {
     pub forks: Vec<Fork>,
     /// The newest membership in its log, which may not be committed.
     pub members: Vec<MemberInfo>,
-    /// The index of that membership.
+    /// The ids of the removed members, in ascending order. A question may lack some.
+    pub removed: Vec<u64>,
+    /// The index of the newest membership.
     pub membership_index: u64,
     /// The cluster's desired [`MemberList`], or else the member's own. It is empty without `--initial-cluster-state auto`.
     pub list: String,
@@ -95,7 +97,7 @@ pub struct Rival {
 pub struct Fence {
     /// The member that is fenced.
     pub member_id: u64,
-    /// The member whose answer was the evidence.
+    /// The member whose word was the evidence.
     pub by: Rival,
     /// The rule that applied.
     pub cause: FenceCause,
@@ -106,6 +108,8 @@ pub struct Fence {
 pub enum FenceCause {
     /// One of its members was forced into the other cluster.
     Force,
+    /// It leads an earlier membership of the other cluster, so it runs on an old volume.
+    Superseded,
     /// It was waiting for a majority of its list, and the other cluster serves on that list.
     Minority,
 }

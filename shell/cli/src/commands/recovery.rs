@@ -73,5 +73,10 @@ fn owner_of(data_dir: &Path) -> Result<String> {
         let path = data_dir.display();
         format!("{path} has no file member/identity, so it has no data of a MetaStore member")
     })?;
+    let is_member_folder = DataDir::member_folder(data_dir)? == data_dir;
+    ensure!(
+        !is_member_folder,
+        "give the data directory, not the folder `member` in it"
+    );
     Ok(identity.name)
 }

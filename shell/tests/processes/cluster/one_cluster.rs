@@ -370,7 +370,7 @@ async fn the_advice_brings_back_a_majority_that_has_moved_with_peer_tls() {
 }
 
 #[tokio::test]
-async fn a_volume_from_before_its_cluster_grew_is_reported_and_stops_nothing() {
+async fn a_volume_from_before_its_cluster_grew_is_fenced() {
     let mut cluster = managed(3, &[]);
     let first = &mut cluster.members[0];
     first.set_cluster(&only(first), "auto");
@@ -391,12 +391,7 @@ async fn a_volume_from_before_its_cluster_grew_is_reported_and_stops_nothing() {
     let first = &mut cluster.members[0];
     first.set_cluster(&only(first), "auto");
     first.spawn();
-    logs(first, "has found a second cluster").await;
-    first.kill();
-    cluster.set_initial_clusters("auto");
-    cluster.members[0].spawn();
-    logs(&cluster.members[0], "has found a second cluster").await;
-    assert!(!status(&cluster.members[1], "").0);
+    is_fenced(first, "has a later membership").await;
     assert!(has(&cluster.members[1], "main").await);
 }
 
@@ -457,7 +452,7 @@ async fn the_volume_of_a_sole_voter_does_not_stop_its_former_learners() {
     a.spawn();
     logs(a, "refuses m1 as its leader").await;
     b.spawn();
-    logs(first, "has found a second cluster").await;
+    is_fenced(first, "has a later membership").await;
     assert!(has(a, "main").await && has(b, "main").await);
 }
 

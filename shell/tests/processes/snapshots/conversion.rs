@@ -14,6 +14,7 @@ use metastore_test_support::etcd_programs::{etcd, etcdutl};
 use metastore_test_support::eventually::{eventually, logs};
 use metastore_test_support::json_client::{JsonClient, key};
 use metastore_test_support::random::{Random, seed_of_this_run};
+use metastore_test_support::server_process::copy_directory;
 use serde_json::json;
 
 use super::*;
@@ -308,12 +309,15 @@ async fn a_cluster_that_was_killed_under_load_converts_returns_to_etcd_and_is_re
 async fn a_forced_conversion_refuses_to_start_beside_etcd_and_reports_one_that_returns() {
     let mut cluster = Cluster::of(3, &[]);
     start_with(&mut cluster.members, &etcd());
+    // The others then answer during an election.
+    let leader = cluster.leader().await;
+    cluster.members.swap(0, leader);
     let (forced, others) = cluster.members.split_first_mut().unwrap();
-    forced.stop();
+    forced.kill();
     forced.set_program(program_under_test());
     forced.set_extra_flags(&["--force-new-cluster"]);
     let log = forced.run_to_error().stderr;
-    assert!(log.contains("etcd still has a quorum"), "{log}");
+    assert!(log.contains("still has a quorum"), "{log}");
     others.iter_mut().for_each(ServerProcess::kill);
     forced.start();
     start_with(others, &etcd());
@@ -324,6 +328,24 @@ async fn a_forced_conversion_refuses_to_start_beside_etcd_and_reports_one_that_r
     .await;
     others[0].kill();
     logs(forced, "which does not serve").await;
+}
+
+#[tokio::test]
+#[ignore = "needs etcd and its tools"]
+async fn a_forced_conversion_refuses_to_start_beside_the_converted_cluster() {
+    let mut cluster = Cluster::of(3, &[]);
+    start_with(&mut cluster.members, &etcd());
+    cluster.members.iter_mut().for_each(ServerProcess::kill);
+    let old = cluster.members[0].data_dir().with_file_name("old");
+    copy_directory(&cluster.members[0].data_dir(), &old);
+    start_with(&mut cluster.members, &program_under_test());
+    let forced = &mut cluster.members[0];
+    forced.stop();
+    forced.wipe();
+    copy_directory(&old, &forced.data_dir());
+    forced.set_extra_flags(&["--force-new-cluster"]);
+    let log = forced.run_to_error().stderr;
+    assert!(log.contains("still has a quorum"), "{log}");
 }
 
 #[tokio::test]

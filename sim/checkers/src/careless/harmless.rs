@@ -13,6 +13,7 @@ struct Healthy<'a, 'b, S: Site> {
     history: History,
     /// The volume of machine 0 from when it was the only voter, and had a learner.
     first_volume: Option<S::Volume>,
+    first_history: History,
 }
 
 /// Bootstraps a cluster, and checks it after each of `count` mistakes.
@@ -31,6 +32,7 @@ pub(super) fn run<S: Site>(operator: &mut Operator<'_, S>, count: usize) -> Resu
         machines,
         history,
         first_volume,
+        first_history: history,
     };
     for done in 0..count {
         let victim = cluster.operator.pick(&cluster.machines);
@@ -333,6 +335,10 @@ impl<S: Site> Healthy<'_, '_, S> {
         for &machine in &self.machines[1..] {
             let served = operator.within(10, |it| it.put(machine).ok_or(()));
             served.map_err(|()| harmed(format!("an old volume has stopped machine {machine}")))?;
+        }
+        // etcd has one cluster here. A force in between may have left none of the first members.
+        if self.history == self.first_history && operator.site.is_running(0) {
+            are_fenced(operator, &[0])?;
         }
         operator.wipe(0);
         operator.start_with(0, usual);

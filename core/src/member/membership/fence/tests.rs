@@ -1,4 +1,4 @@
-//! Each condition of the two rules. A letter stands for a member, and its capital for its URL.
+//! Each condition of the rules. A letter stands for a member, and its capital for its URL.
 
 use super::*;
 use crate::api::history::{Address, Fork, History};
@@ -148,4 +148,30 @@ fn a_waiting_cluster_is_fenced_by_a_serving_one_on_its_list() {
     assert_eq!(cause(&own, &waiting, None), None);
     assert_eq!(cause(&own, &standing(2, "x", "x"), None), None);
     assert_eq!(cause(&standing(1, "b", "abc"), &other, None), None);
+}
+
+#[test]
+fn a_leader_is_fenced_only_by_a_membership_that_has_everything_of_its_own() {
+    let with = |members, removed: &str, membership_index| Standing {
+        removed: removed.chars().map(u64::from).collect(),
+        membership_index,
+        ..standing(1, members, "")
+    };
+    let (alone, grown, shrunk) = (with("b", "", 1), with("abc", "", 5), with("a", "bc", 9));
+    for (own, other) in [(&alone, &grown), (&with("bac", "", 5), &shrunk)] {
+        assert_eq!(cause(own, other, None), Some(FenceCause::Superseded));
+    }
+    let has_learner = changed(&grown, |it| it.members[1].is_learner = true);
+    for (own, other) in [
+        // The old volumes have made a change of their own, at a later index.
+        (&with("b", "ac", 9), &with("abcx", "", 20)),
+        (&with("bax", "", 5), &with("ab", "", 20)),
+        (&with("bac", "", 3), &has_learner),
+        (&changed(&alone, |it| it.leader = None), &grown),
+        (&alone, &changed(&grown, |it| it.leader = alone.leader)),
+    ] {
+        assert_eq!(cause(own, other, None), None, "{own:?} {other:?}");
+    }
+    let mut fencing = Fencing::new(None, SECOND);
+    assert!((0..5).any(|at| fencing.handle_call(at * SECOND, &alone, &grown).is_some()));
 }

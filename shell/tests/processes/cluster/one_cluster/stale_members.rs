@@ -32,6 +32,43 @@ async fn the_force_of_a_removed_member_does_not_fence_one_that_has_missed_the_re
 }
 
 #[tokio::test]
+async fn the_old_volumes_of_removed_members_stop_serving_when_their_cluster_returns() {
+    let mut cluster = Cluster::of(3, &["--strict-reconfig-check=false"]);
+    cluster.start();
+    cluster.members.iter_mut().for_each(|it| _ = it.stop());
+    let old = |it: &ServerProcess| it.data_dir().with_file_name("old");
+    for member in &cluster.members[1..] {
+        copy_directory(&member.data_dir(), &old(member));
+    }
+    cluster.start();
+    let (kept, removed) = cluster.members.split_first_mut().unwrap();
+    for member in &mut *removed {
+        let id = identity_of(member).member_id;
+        writes(kept, "before").await;
+        let mut client = kept.connect().await.cluster;
+        client
+            .member_remove(MemberRemoveRequest { id })
+            .await
+            .unwrap();
+        member.wait_for_exit();
+        member.wipe();
+        copy_directory(&old(member), &member.data_dir());
+    }
+    kept.stop();
+    removed.iter_mut().for_each(ServerProcess::spawn);
+    writes(&removed[0], "stale").await;
+    kept.start();
+    eventually("their leader is fenced", async || {
+        let is_fenced = removed
+            .iter()
+            .any(|it| it.stderr().contains("has a later membership"));
+        is_fenced.then_some(()).ok_or(String::new())
+    })
+    .await;
+    writes(kept, "goes on").await;
+}
+
+#[tokio::test]
 async fn an_old_volume_that_is_forced_beside_the_rebuilt_cluster_reports_it() {
     let mut cluster = managed(3, &[]);
     cluster.start();
