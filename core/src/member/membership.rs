@@ -19,7 +19,7 @@ use learner_promotion::LearnerPromotion;
 use member_discovery::MemberDiscovery;
 use peer_directories::PeerDirectories;
 use reconciler::Reconciler;
-use standing::{awaits_majority, is_managed, standing};
+use standing::{awaits_majority, is_managed, own_list, standing};
 use survey::Survey;
 
 use super::context::Context;
@@ -141,8 +141,9 @@ impl MembershipProtocols {
     ) -> Result<(), Stop> {
         let answer = answer.map(|it| *it);
         let mut own = standing(cx);
-        // After a restart, the majority may be in the entries that have yet to be applied again.
-        own.awaits_majority &= own.applied >= cx.published.committed;
+        // After a restart, the majority may be in the entries that have yet to be applied again. And the desired list may be
+        // that from before a force, until this member has published its own.
+        own.awaits_majority &= own.applied >= cx.published.committed && own.list == own_list(cx).0;
         self.survey
             .handle_answer(cx, &own, (round, url), answer.as_ref());
         let Some(Answer::Member {

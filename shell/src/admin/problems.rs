@@ -108,7 +108,7 @@ fn of_quorum(members: &[MemberStatus]) -> Option<Problem> {
             format!(
                 "This member reaches {reached} of {count} voters, and a quorum needs {needed}. Its writes and linearizable reads fail."
             ),
-            "Start the other members, or check the network between the members. If they are lost permanently, stop all survivors, run `metastore force-new-cluster` on the data directory of the one with the highest revision, and start only that one. In the state `auto` it serves once a majority of its list has joined it, so start the others on empty directories, or list only that member.",
+            "Start the other members, or check the network between the members. If they are lost permanently, stop all survivors, run `metastore force-new-cluster` on the data directory of the one for which `metastore check` prints the highest term and index, and start only that one. In the state `auto` it serves once a majority of its list has joined it, so start the others on empty directories, or list only that member.",
         ));
     }
     members.iter().all(|it| it.leader == 0).then(|| {

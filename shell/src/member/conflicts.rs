@@ -98,7 +98,7 @@ impl Conflicts {
         let (what, remedy) = match conflict {
             Conflict::SplitBrain => (
                 format!("{name} has found a second cluster that acknowledges writes: {rival}."),
-                format!("Unless one side is fenced soon, choose one. For each member of the other: {}. If both are meant to run, as in a drill, take them off each other's lists, or keep them from reaching each other.", self.giving_up("it")),
+                format!("Unless one side is fenced soon, choose one. For each member of the other: {}. If this member is a drill, that is expected, and only the drill is to be stopped. If both are meant to run, take them off each other's lists, or keep them from reaching each other.", self.giving_up("it")),
             ),
             Conflict::Original => (
                 format!("{name} runs on a copy of the data directory of a member that is running too: {rival}. They do not serve the same data."),
@@ -110,7 +110,7 @@ impl Conflicts {
             ),
             Conflict::Claim => (
                 format!("Another cluster counts {name} among its present or former members: {rival}."),
-                "Check that clients do not use both. If the other cluster was started from a member that this cluster had removed, its data are out of date, so stop the other cluster. If the other cluster was forced in order to replace this cluster, stop this cluster. If this member was restored alone, replace either this member or the others. Otherwise take this member off the other cluster's list.".into(),
+                "Check that clients do not use both. If the other cluster is a drill, that is all. If the other cluster was started from a member that this cluster had removed, its data are out of date, so stop the other cluster. If the other cluster was forced in order to replace this cluster, stop this cluster. If this member was restored alone, replace either this member or the others. Otherwise take this member off the other cluster's list.".into(),
             ),
         };
         Problem {
@@ -149,7 +149,7 @@ impl Conflicts {
     /// The steps with which a member gives up its data and joins another cluster.
     fn giving_up(&self, member: &str) -> String {
         let join = match self.is_managed {
-            true => "start it again",
+            true => "start it again with the list of the cluster that goes on",
             false => "add it as a new member with `etcdctl member add`",
         };
         format!(

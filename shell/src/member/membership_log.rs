@@ -138,7 +138,7 @@ pub(crate) fn explain(obstacle: Obstacle) -> &'static str {
             "the leader has not admitted it yet; if this persists, check that it can dial the leader"
         }
         Obstacle::NoQuorum => {
-            "the cluster has data but no leader; start the other members, or correct the list if the cluster has moved to other machines. If a majority of the disks is lost for good, stop the member with the newest data, run `metastore force-new-cluster` on its data directory and start it again, or restore a backup"
+            "the cluster has data but no leader; start the other members, follow the advice in their logs if they are fenced, or correct the list if the cluster has moved to other machines. If a majority of the disks is lost for good, stop the member for which `metastore check` prints the highest term and index, run `metastore force-new-cluster` on its data directory and start it again, or restore a backup"
         }
         Obstacle::ForeignData => {
             "its data directory belongs to another cluster, or to another member of this one; mount the right volume, or move the directory aside"

@@ -124,19 +124,20 @@ impl Fencing {
 
 /// Whether `own` leads a membership that `other` has left behind, while that has another leader.
 ///
-/// Old volumes may have changed their membership too, and then at any index. So `other` must know of every addition, promotion
-/// and removal that `own` knows of. If each side knows of one that the other lacks, both go on.
+/// Old volumes may have changed their membership too, so the index of a membership does not say which side is the old one. If
+/// each side knows of a change that the other lacks, both go on.
 fn is_superseded(own: &Standing, other: &Standing) -> bool {
-    let is_removed = |id: &u64| other.removed.contains(id);
+    own.leads() && other.leader != own.leader && includes(other, own) && !includes(own, other)
+}
+
+/// Whether `later` knows of every addition, promotion and removal that `earlier` knows of.
+fn includes(later: &Standing, earlier: &Standing) -> bool {
+    let is_removed = |id: &u64| later.removed.contains(id);
     let is_known = |member: &MemberInfo| {
-        let mut same = other.members.iter().filter(|it| it.id == member.id);
+        let mut same = later.members.iter().filter(|it| it.id == member.id);
         is_removed(&member.id) || same.any(|it| member.is_learner || !it.is_learner)
     };
-    own.leads()
-        && other.leader != own.leader
-        && other.membership_index > own.membership_index
-        && own.members.iter().all(is_known)
-        && own.removed.iter().all(is_removed)
+    earlier.members.iter().all(is_known) && earlier.removed.iter().all(is_removed)
 }
 
 /// The member of `own` that was forced into the cluster of `other`, if that has answered in the place of a member.

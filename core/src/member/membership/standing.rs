@@ -38,6 +38,10 @@ pub(crate) fn standing(cx: &Context) -> Standing {
     let is_current = data.membership.membership().get_node(&cx.id).is_some()
         && !lineage::has_unapplied_fork(&cx.log, &data);
     let name = cx.config.attributes.as_ref().map_or("", |it| &it.name);
+    // The view also has the members that peers have named. With those, an old volume would seem to have the later membership.
+    let newest = cx.newest_membership();
+    let is_logged = |id| newest.log_id().is_none() || newest.membership().get_node(&id).is_some();
+    let members = published.members.iter().filter(|it| is_logged(it.id));
     let followers = cx.is_leader().then(|| cx.followers().active);
     Standing {
         member: Address {
@@ -54,9 +58,9 @@ pub(crate) fn standing(cx: &Context) -> Standing {
             },
         },
         forks: published.cluster.forks(),
-        members: published.members.to_vec(),
+        members: members.cloned().collect(),
         removed: data.state.removed().iter().copied().collect(),
-        membership_index: cx.newest_membership().log_id().map_or(0, |it| it.index()),
+        membership_index: newest.log_id().map_or(0, |it| it.index()),
         list: match &*published.cluster.desired_list {
             "" => own_list(cx).0.to_owned(),
             desired => desired.to_owned(),

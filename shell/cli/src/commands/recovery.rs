@@ -40,6 +40,7 @@ impl ForceNewCluster {
             "{name} at {} is now the only member of its cluster",
             urls.join(",")
         );
+        say!("start it as usual; once it serves, it fences the members that it has left");
         Ok(())
     }
 }

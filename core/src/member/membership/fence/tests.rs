@@ -158,7 +158,7 @@ fn a_leader_is_fenced_only_by_a_membership_that_has_everything_of_its_own() {
         ..standing(1, members, "")
     };
     let (alone, grown, shrunk) = (with("b", "", 1), with("abc", "", 5), with("a", "bc", 9));
-    for (own, other) in [(&alone, &grown), (&with("bac", "", 5), &shrunk)] {
+    for (own, other) in [(&alone, &grown), (&with("bac", "", 30), &shrunk)] {
         assert_eq!(cause(own, other, None), Some(FenceCause::Superseded));
     }
     let has_learner = changed(&grown, |it| it.members[1].is_learner = true);
