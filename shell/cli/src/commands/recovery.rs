@@ -48,6 +48,7 @@ impl ForceNewCluster {
 /// Let a fenced member serve again from its next start
 ///
 /// First stop the cluster that has fenced it, or it is fenced again. Run this for every fenced member, and restart those.
+/// It also helps a member that has given up its id, because the other side said that it was removed.
 #[derive(clap::Args)]
 pub(super) struct Unfence {
     /// The data directory of the member, which may be running

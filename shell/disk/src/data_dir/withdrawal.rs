@@ -29,10 +29,13 @@ pub fn retire(files: &impl Files, root: &Path) -> Result<(), DataDirError> {
     })
 }
 
-/// Durably lifts the fence in the data directory at `root`. Returns whether there was one. A fenced member reads it only
-/// at its start, so this needs no lock.
+/// Durably deletes both files in the data directory at `root`. Returns whether there was one. A process reads them only at its
+/// start, so this needs no lock.
+///
+/// A retirement is taken back too, because old volumes can tell a current member that it was removed. If it really was, it
+/// retires again.
 pub fn unfence(files: &impl Files, root: &Path) -> Result<bool, DataDirError> {
-    remove(files, root, FENCED)
+    Ok(remove(files, root, FENCED)? | remove(files, root, RETIRED)?)
 }
 
 impl<F: Files> DataDir<F> {
@@ -54,8 +57,7 @@ impl<F: Files> DataDir<F> {
 
     /// Durably deletes both files, after a force or before the directory gets a new owner.
     pub fn forget_withdrawal(&self) -> Result<(), DataDirError> {
-        unfence(&*self.files, &self.root)?;
-        self.forget_retirement()
+        unfence(&*self.files, &self.root).map(drop)
     }
 
     /// The files stay behind if an operator replaces the folder `member`.

@@ -68,6 +68,40 @@ async fn the_old_volumes_of_removed_members_stop_serving_when_their_cluster_retu
     writes(kept, "goes on").await;
 }
 
+/// The members cannot tell that removal from a real one. In etcd they exit, and a restart brings them back.
+#[tokio::test]
+async fn members_that_old_volumes_have_removed_serve_again_once_they_are_unfenced() {
+    let mut cluster = managed(3, &[]);
+    cluster.start();
+    cluster.members.iter_mut().for_each(|it| _ = it.stop());
+    let [stale, b, c] = &mut cluster.members[..] else {
+        unreachable!("there are three")
+    };
+    let (current, list) = (
+        b.data_dir().with_file_name("current"),
+        [only(stale), only(b), only(c)].join(","),
+    );
+    copy_directory(&b.data_dir(), &current);
+    let alone = only(stale);
+    for member in [&mut *stale, b] {
+        member.set_cluster(&alone, "auto");
+        member.spawn();
+    }
+    logs(b, "giving up this member id").await;
+    b.kill();
+    b.wipe();
+    copy_directory(&current, &b.data_dir());
+    b.set_cluster(&list, "auto");
+    b.spawn();
+    logs(b, "giving up this member id").await;
+    stale.kill();
+    b.run_on_data("unfence", &[]);
+    b.kill();
+    b.spawn();
+    c.spawn();
+    writes(b, "again").await;
+}
+
 #[tokio::test]
 async fn an_old_volume_that_is_forced_beside_the_rebuilt_cluster_reports_it() {
     let mut cluster = managed(3, &[]);

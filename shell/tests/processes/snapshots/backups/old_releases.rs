@@ -39,6 +39,10 @@ async fn an_old_data_directory_is_refused_unchanged_by_members_and_commands() {
                 "--peer-auto-tls",
                 "--check-config",
             ] {
+                // That pair is refused with the other flags, before any file is read.
+                if (state, flag) == ("auto", "--force-new-cluster") {
+                    continue;
+                }
                 let mut server = ServerProcess::metastore(&[&data_dir, flag]);
                 server.set_cluster(&format!("{}={}", server.name(), server.peer_url()), state);
                 let log = server.run_to_error().stderr;
