@@ -42,8 +42,9 @@ impl Fencing {
 
     /// Whether this member is about to be fenced, unless its peers contradict. It should then ask all of them.
     pub(crate) fn has_suspects(&self, now: Duration) -> bool {
-        let mut suspicions = self.suspects.values();
-        suspicions.any(|it| now <= it.last + self.patience)
+        // Every step asks this, and there is almost never one.
+        !self.suspects.is_empty()
+            && (self.suspects.values()).any(|it| now <= it.last + self.patience)
     }
 
     /// Drops the suspicions that a member of the same history contradicts with a call or an answer.

@@ -27,8 +27,8 @@ pub(crate) fn is_managed(cx: &Context) -> bool {
 /// See [`Condition::awaits_majority`](crate::api::condition::Condition::awaits_majority).
 pub(crate) fn awaits_majority(cx: &Context) -> bool {
     // A new member replays the log from before its cluster had a majority, up to its own addition.
-    let mut members = cx.published.committed_members.iter();
-    !cx.published.cluster.has_had_majority && is_managed(cx) && members.any(|it| it.id == cx.id)
+    let is_member = || (cx.published.committed_members.iter()).any(|it| it.id == cx.id);
+    !cx.published.cluster.has_had_majority && is_managed(cx) && is_member()
 }
 
 /// What this member says about itself in its questions and answers.

@@ -38,6 +38,8 @@ pub(crate) struct Survey {
     sightings: BTreeMap<String, Sighting>,
     /// The URLs to ask soon, because another cluster claims to call from them.
     hinted: BTreeSet<String>,
+    /// The result of [`may_be_copy`] in the last round. Every step needs it.
+    may_be_copy: bool,
 }
 
 struct Sighting {
@@ -71,7 +73,7 @@ impl Survey {
             || !published.cluster.desired_list.is_empty()
             || !published.cluster.encoded_forks.is_empty()
             || !self.sightings.is_empty()
-            || may_be_copy(cx);
+            || self.may_be_copy;
         let pause = cx.config.election_timeout / if self.hinted.is_empty() { 1 } else { 8 };
         is_needed.then(|| began + pause)
     }
@@ -87,6 +89,7 @@ impl Survey {
             .retain(|_, it| it.last_round + MEMORY_ROUNDS > round);
         let urls = self.urls_to_ask(cx, &own, asks_all);
         self.hinted.clear();
+        self.may_be_copy = may_be_copy(cx);
         if !urls.is_empty() {
             own.forks.clear();
             own.removed.truncate(REMOVED_MAX);
