@@ -285,7 +285,8 @@ async fn the_advice_on_members_works() {
     let remedy = reports(&client, "a quorum needs", true).await;
     let survivor = &mut cluster.members[0];
     survivor.kill();
-    survivor.set_extra_flags(&[remedy.split('`').nth(1).unwrap()]);
+    let command = remedy.split('`').nth(1).unwrap();
+    survivor.run_on_data(command.strip_prefix("metastore ").unwrap(), &[]);
     survivor.start();
     reports(&client, "a quorum needs", false).await;
     put(survivor, "k", "v").await.unwrap();

@@ -13,7 +13,7 @@ use metastore_test_support::server_process::{ServerProcess, program_under_test, 
 
 /// Instructions and allocations of a put, and of a get. A change that is worth its cost records the new figures.
 /// They are those of the debug build, which the other tests need anyway.
-const RECORDED: [[f64; 2]; 2] = [[749_000.0, 81.4], [286_000.0, 16.5]];
+const RECORDED: [[f64; 2]; 2] = [[749_000.0, 74.8], [286_000.0, 15.3]];
 
 /// A count that falls fails, too: it could otherwise grow back unnoticed.
 const TOLERATED: std::ops::Range<f64> = 0.9..1.05;
