@@ -54,7 +54,7 @@ impl Member {
         let Action::Run(mut config) = startup.expect("valid flags").action else {
             panic!("the flags start a member");
         };
-        let server = Server::start(&mut config, None, |_| Ok(())).expect("a member");
+        let server = Server::start(&mut config, |_| Ok(())).expect("a member");
         // The member has taken over SIGINT and SIGTERM from libFuzzer.
         thread::spawn(move || {
             if let Stopped::Signal(signal) = server.run() {
